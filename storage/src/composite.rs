@@ -5,6 +5,7 @@
 //! its caller changes its health immediately. It starts no thread: the owner must call
 //! [`CompositeStorage::check`] periodically.
 
+mod activity;
 pub(crate) mod aside;
 mod ballast;
 mod boot;
@@ -136,7 +137,7 @@ impl CompositeStorage {
             engine.wait_for_room();
         }
         let (storage, faults) = (Arc::<StorageCounters>::default(), Arc::<Faults>::default());
-        let meter = LayerMeter { layer: Layer::Log, group: None, storage, faults, clock };
+        let meter = LayerMeter { layer: Layer::Log, group: None, storage, faults, clock, is_on_disk: true };
         let log = Arc::new(MeteredLog::new(log, meter.clone()));
         removal::resume_pending(&*disk, dir, &*log)?;
         let (shards, locks) = (Mutex::default(), ReplicaLocks::default());

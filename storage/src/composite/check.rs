@@ -13,6 +13,9 @@ use crate::{Error, Result};
 
 /// Inodes reserved for each open replica: one table per keyspace.
 const REPLICA_INODES: u64 = Keyspace::ALL.len() as u64;
+/// How often a node looks for a hidden quota while it writes, and while it is idle. Each check writes metadata.
+const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_QUOTA_INTERVAL: Duration = Duration::from_secs(600);
 
 impl CompositeStorage {
     /// Checks every layer and returns their health. Blocks on disk I/O; call it once per
@@ -87,7 +90,8 @@ impl CompositeStorage {
             snapshot_copies: u64::from(is_file) + u64::from(self.engine.is_some()),
             ..DiskMeasurement::default()
         };
-        let measured = self.disk_space.measure(layers, (self.meter.clock)())?;
+        let quota_interval = if self.is_idle() { IDLE_QUOTA_INTERVAL } else { QUOTA_INTERVAL };
+        let measured = self.disk_space.measure(layers, (self.meter.clock)(), quota_interval)?;
         self.log.keep_free(Margin::Client.space().plus(measured.rewrite).plus(measured.withheld).bytes);
         if let Some(engine) = &self.engine {
             engine.keep_free(measured.kept().bytes);

@@ -54,12 +54,17 @@ impl DiskSpaceWatch {
     }
 
     /// Completes `measured`, which holds the figures of the layers, with those of the file system.
-    pub(super) fn measure(&self, mut measured: DiskMeasurement, now: Duration) -> Result<DiskMeasurement> {
+    pub(super) fn measure(
+        &self,
+        mut measured: DiskMeasurement,
+        now: Duration,
+        quota_interval: Duration,
+    ) -> Result<DiskMeasurement> {
         let (ballast, quota) = &mut *self.files.lock().unpoisoned();
         measured.was_low = self.last().state() != DiskSpaceState::Ample;
         measured.total = self.disk.total_space(&self.dir)?;
         measured.reported = self.disk.free_space(&self.dir)?;
-        measured.withheld = quota.withheld(&measured, now);
+        measured.withheld = quota.withheld(&measured, now, quota_interval);
         match ballast.release(measured.free(), Margin::Log) {
             Ok(true) => {
                 measured.reported = self.disk.free_space(&self.dir)?;

@@ -7,6 +7,7 @@ mod snapshot;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(super) use data::MeteredData;
@@ -30,6 +31,8 @@ pub(super) struct LayerMeter {
     pub(super) storage: Arc<StorageCounters>,
     pub(super) faults: Arc<Faults>,
     pub(super) clock: Clock,
+    /// Whether the writes count as activity of the disk.
+    pub(super) is_on_disk: bool,
 }
 
 impl fmt::Debug for LayerMeter {
@@ -54,9 +57,25 @@ impl LayerMeter {
         }
     }
 
+    /// Counts a write as in progress until the result is dropped.
+    fn begin_write(&self, now: Duration) -> Option<Arc<()>> {
+        self.is_on_disk.then(|| {
+            self.storage.last_write_seconds.store(now.as_secs(), Ordering::Relaxed);
+            self.storage.writing.clone()
+        })
+    }
+
+    fn wrote(&self, bytes: u64) {
+        self.counters().wrote(bytes);
+        if self.is_on_disk {
+            self.storage.disk_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
     /// Runs an operation that may write.
     fn run<T>(&self, operation: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = (self.clock)();
+        let _writing = self.begin_write(start);
         let outcome = fatal(operation);
         self.ended(start, Call::Write, outcome.as_ref().err());
         outcome
@@ -101,9 +120,11 @@ impl LayerMeter {
     /// called, the call itself failed.
     fn durable(&self, bytes: u64, then: Durable) -> Durable {
         let (meter, start) = (self.clone(), (self.clock)());
+        let writing = self.begin_write(start);
         Box::new(move |outcome| {
+            drop(writing);
             if outcome.is_ok() {
-                meter.counters().wrote(bytes);
+                meter.wrote(bytes);
             }
             meter.ended(start, Call::Write, outcome.as_ref().err());
             then(outcome);

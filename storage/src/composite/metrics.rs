@@ -1,5 +1,6 @@
 //! Monotonic counters of the activity of the layers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -81,6 +82,12 @@ pub(super) struct StorageCounters {
     pub(super) snapshots_created: AtomicU64,
     pub(super) snapshots_restored: AtomicU64,
     pub(super) log_compactions: AtomicU64,
+    /// The bytes that reached a layer on disk.
+    pub(super) disk_bytes: AtomicU64,
+    /// Each write to such a layer holds a reference until it ends.
+    pub(super) writing: Arc<()>,
+    /// When the last of them began, in seconds of the clock.
+    pub(super) last_write_seconds: AtomicU64,
 }
 
 impl StorageCounters {

@@ -1,6 +1,6 @@
 //! Detects limits that the file system does not report, such as the quota of a user or a group (`EDQUOT`).
 //!
-//! A small file is created and removed every second. When that fails although the file system reports free space, a probe
+//! A small file is created and removed regularly. When that fails although the file system reports free space, a probe
 //! allocates until it is refused, and so measures how much of the reported space is withheld. The node's own writes and
 //! removals change the reported figures, so the estimate stays valid until the next probe.
 
@@ -15,8 +15,6 @@ use crate::disk::{Disk, Margin, OpenMode, Space};
 use crate::log::LogSpace;
 use crate::{Error, Result};
 
-/// How often the small file is created.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_BYTES: u64 = 4096;
 /// How often the probe is repeated while client writes are rejected. The probe briefly exhausts the quota, so
 /// it does not run while clients can write.
@@ -33,7 +31,7 @@ pub(super) struct Quota {
     dir: PathBuf,
     segment_bytes: u64,
     withheld: Space,
-    check_at: Duration,
+    checked: Option<Duration>,
     probe_at: Duration,
 }
 
@@ -42,23 +40,31 @@ impl Quota {
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Result<Self> {
         let dir = dir.join(PROBE);
         remove_files(&*disk, &dir)?;
-        let (check_at, probe_at) = (Duration::ZERO, Duration::ZERO);
-        Ok(Quota { disk, dir, segment_bytes, withheld: Space::default(), check_at, probe_at })
+        let (checked, probe_at) = (None, Duration::ZERO);
+        Ok(Quota { disk, dir, segment_bytes, withheld: Space::default(), checked, probe_at })
     }
 
     /// Returns the part of the reported free space that this process cannot allocate. Ignores
-    /// `measured.withheld`.
-    pub(super) fn withheld(&mut self, measured: &DiskMeasurement, now: Duration) -> Space {
+    /// `measured.withheld`. Creates the small file once per `interval`.
+    pub(super) fn withheld(
+        &mut self,
+        measured: &DiskMeasurement,
+        now: Duration,
+        interval: Duration,
+    ) -> Space {
         let needed = DiskMeasurement { was_low: true, ..*measured }.kept();
         // A probe must not exhaust the file system itself.
-        if measured.total.bytes == u64::MAX || !measured.reported.covers(needed) || now < self.check_at {
+        if measured.total.bytes == u64::MAX || !measured.reported.covers(needed) {
             return self.withheld;
         }
-        self.check_at = now + CHECK_INTERVAL;
+        let is_due = self.checked.is_none_or(|checked| now >= checked + interval);
+        if is_due {
+            self.checked = Some(now);
+        }
         let log_is_refused = measured.log != LogSpace::Ample
             && measured.reported.covers(needed.plus(Space::bytes(self.segment_bytes)));
         let is_limited = log_is_refused || (measured.was_low && self.withheld != Space::default());
-        if (is_limited && now >= self.probe_at) || self.refuses_small_file() {
+        if (is_limited && now >= self.probe_at) || (is_due && self.refuses_small_file()) {
             self.probe_at = now + PROBE_INTERVAL;
             self.update(measured.reported, needed.plus(HEADROOM));
         }

@@ -238,7 +238,8 @@ fn a_quota_hidden_by_the_file_system_is_detected_and_reported() {
     let (disk, seconds) = (SimDisk::new(1), Arc::new(AtomicU64::new(0)));
     let mut options = CompositeOptions::default();
     (options.log.backend, options.data.backend) = (LogBackend::MemoryLog, DataBackend::Memory);
-    let clock = Arc::new(move || Duration::from_secs(seconds.fetch_add(10, Ordering::Relaxed)));
+    let now = seconds.clone();
+    let clock = Arc::new(move || Duration::from_secs(now.load(Ordering::Relaxed)));
     let storage =
         CompositeStorage::open(Arc::new(UnderQuota(disk.clone())), Path::new("/data"), options, clock)
             .unwrap();
@@ -246,12 +247,16 @@ fn a_quota_hidden_by_the_file_system_is_detected_and_reported() {
 
     // Only 12 MiB of the 16 MiB ballast fit within the quota.
     disk.set_capacity(disk.used_bytes() - (4 << 20));
+    seconds.store(100, Ordering::Relaxed);
+    assert_eq!(storage.measure_disk(0).unwrap().shortage(), None, "an idle node creates no file");
+    storage.log().group(GROUP).unwrap().save_committed(None).unwrap();
     let measured = storage.measure_disk(0).unwrap();
     assert!(!disk.list(Path::new("/data")).unwrap().contains(&"ballast".into()));
     assert_eq!((measured.state(), measured.shortage()), (DiskSpaceState::Short, Some(Shortage::Quota)));
     assert!(measured.to_string().contains("quota"), "{measured}");
 
     disk.set_capacity(40 << 20);
+    seconds.store(200, Ordering::Relaxed);
     let measured = storage.measure_disk(0).unwrap();
     assert!(measured.shortage().is_none() && measured.free().bytes <= 40 << 20, "{measured:?}");
 }

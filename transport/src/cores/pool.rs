@@ -43,7 +43,8 @@ pub(super) struct Settings {
 /// What the monitor does while the pool is idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Monitoring {
-    /// It slows down to [`IDLE_INTERVAL`], and no task has to wake it. For tasks that rarely block.
+    /// It slows down to [`IDLE_INTERVAL`], and sleeps only after one of those without a task. For tasks that
+    /// rarely block.
     Polling,
     /// It sleeps until a task wakes it, so a blocking task is always detected within two [`BUSY_INTERVAL`]s.
     OnDemand,
@@ -210,13 +211,13 @@ impl Pool {
             let is_idle = state.taken == taken && state.ready.is_empty();
             let is_busy = state.working > 0;
             interval = match self.settings.monitoring {
+                Monitoring::Polling if interval == LONGEST_SLEEP => IDLE_INTERVAL,
+                Monitoring::Polling if is_idle && !is_busy && interval == IDLE_INTERVAL => LONGEST_SLEEP,
                 Monitoring::Polling if !is_busy => (interval * 2).min(IDLE_INTERVAL),
-                Monitoring::OnDemand if is_idle => {
-                    state.sleeping_monitor = Some(thread::current());
-                    LONGEST_SLEEP
-                }
+                Monitoring::OnDemand if is_idle => LONGEST_SLEEP,
                 _ => BUSY_INTERVAL,
             };
+            state.sleeping_monitor = (interval == LONGEST_SLEEP).then(thread::current);
             if is_busy && state.taken == taken {
                 state.blocked += std::mem::take(&mut state.working);
                 state.takeovers += 1;

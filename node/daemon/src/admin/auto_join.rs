@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_server::cluster::{formats, moves};
+use odgm_transport::uptime;
 
 use crate::admin::handles::Admin;
 use crate::admin::replica_survey::ReplicaSurvey;
@@ -13,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polls for such nodes while this node serves the system shard, until the node stops.
 pub(crate) async fn follow(admin: Arc<Admin>) {
-    while admin.member.stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+    while admin.member.stop.run_until_cancelled(uptime::pause(INTERVAL)).await.is_some() {
         admin.member.stop.run_until_cancelled(add_waiting_nodes(&admin)).await;
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_server::cluster::zones;
+use odgm_transport::uptime;
 
 use crate::admin::handles::Admin;
 use crate::admin::replica_survey::ReplicaSurvey;
@@ -14,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn follow(admin: Arc<Admin>) {
     let mut logged = String::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        uptime::pause(INTERVAL).await;
         let system = admin.member.system().filter(|system| system.serves());
         let Some(system) = system.filter(|_| zones::can_spread(&admin.member.records())) else { continue };
         let survey = ReplicaSurvey::take(&admin).await;

@@ -15,6 +15,7 @@ use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::relay::{Gateway, ServerTls};
 use odgm_transport::session::Declaration;
+use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
 use serde_json::json;
 use tokio::sync::watch;
@@ -142,7 +143,7 @@ impl ClientPort {
         loop {
             let installed = self.installed.lock().await.0.clone();
             status.publish(self.report(&installed, problems.clone()));
-            tokio::time::sleep(POLL_INTERVAL).await;
+            uptime::pause(POLL_INTERVAL).await;
             let (load, config) = (load.clone(), self.opener.config.clone());
             let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
             if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
 use odgm_shard_server::replication::{Role, ShardState};
+use odgm_transport::uptime;
 
 use super::compare::compare;
 use super::messages::Pace;
@@ -68,6 +69,6 @@ pub(crate) async fn expire_reports(checks: Arc<Consistency>) {
                 || checks.member.shards.get(group).is_some()
         });
         metrics::gauge!("odgm_shards_inconsistent").set(checks.inconsistent() as f64);
-        checks.member.stop.run_until_cancelled(tokio::time::sleep(EXPIRY_INTERVAL)).await;
+        checks.member.stop.run_until_cancelled(uptime::pause(EXPIRY_INTERVAL)).await;
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::replication::Reclaim;
+use odgm_transport::uptime;
 use tokio::time::Instant;
 
 use self::garbage::{Garbage, is_mostly_obsolete};
@@ -52,7 +53,7 @@ async fn in_background(disk: &LocalDisk) {
     let mut counted_bytes = 0;
     loop {
         let pause = Duration::from_secs(std::mem::take(&mut counted_bytes) / COUNT_BYTES_PER_SECOND);
-        tokio::time::sleep(BACKGROUND_INTERVAL.max(pause)).await;
+        uptime::pause(BACKGROUND_INTERVAL.max(pause)).await;
         let mut before = std::mem::take(&mut known);
         // A replica that is removed during the round must not be held open.
         let groups: Vec<GroupId> = disk.member.shards.all().into_iter().map(|(group, _)| group).collect();
@@ -107,7 +108,7 @@ async fn collect(
 async fn while_short(disk: &LocalDisk) {
     let (mut deleted, mut pause) = (BTreeMap::new(), INTERVAL);
     loop {
-        tokio::time::sleep(pause).await;
+        uptime::pause(pause).await;
         let began = Instant::now();
         match disk.state.take_reclaim() {
             Reclaim::Nothing => {}

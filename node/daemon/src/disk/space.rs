@@ -10,8 +10,9 @@ use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::BOUNDED_COMMANDS;
 use odgm_shard_server::replication::{DiskFacts, DiskPolicy, Reclaim, Role};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
+use odgm_transport::uptime;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::disk::local::LocalDisk;
 use crate::peers::messages::{self, Behind, NodeRequest};
@@ -20,6 +21,8 @@ use crate::shards::leadership;
 
 /// Interval between disk measurements. The request budget bounds how much clients can write in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same, while nothing is written.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between leadership transfer attempts while the disk is nearly full.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// History stays trimmed until there has been enough free space for this long.
@@ -34,11 +37,12 @@ pub(crate) async fn watch(disk: Arc<LocalDisk>) {
 }
 
 async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
-    let mut polls = tokio::time::interval(CHECK_INTERVAL);
-    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pause = Duration::ZERO;
     let (mut logged, mut reports) = (DiskMeasurement::default(), ReportSchedule::default());
     let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
-    while disk.member.stop.run_until_cancelled(polls.tick()).await.is_some() {
+    while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
+        let is_idle = disk.stores.storage.is_idle() && logged.shortage().is_none() && !refuses;
+        pause = if is_idle { IDLE_INTERVAL } else { CHECK_INTERVAL };
         let (stores, inflight) = (disk.stores.clone(), disk.budget.taken_bytes());
         let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
         // The log's health check reports the failure.

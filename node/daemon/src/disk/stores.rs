@@ -13,7 +13,7 @@ use odgm_shard_server::replication::{ChangeSink, ReplicaParts};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::state::ObjectTable;
 use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
-use odgm_storage::disk::{Disk, OpenMode, RealDisk};
+use odgm_storage::disk::{Disk, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
 
 use crate::config::{LogBackend, NodeConfig};
@@ -37,12 +37,6 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
-    /// Returns a counter that changes whenever a replica writes.
-    pub(crate) fn bytes_written(&self) -> u64 {
-        let metrics = self.storage.metrics();
-        metrics.log.bytes_written.wrapping_add(metrics.data.bytes_written)
-    }
-
     /// Opens the data directory of a node, creating it if necessary. Blocks on disk I/O.
     ///
     /// # Errors
@@ -181,13 +175,6 @@ impl Stores {
     pub(crate) fn replicas(&self) -> anyhow::Result<Vec<(GroupId, ReplicaId)>> {
         let found = self.storage.replicas().context("listing the replicas on disk")?;
         Ok(found.into_iter().map(|(group, replica)| (GroupId(group.0), ReplicaId(replica))).collect())
-    }
-
-    /// Writes and syncs a few bytes to test whether the disk responds. Blocks on disk I/O.
-    pub(crate) fn probe_write(&self) -> odgm_storage::Result<()> {
-        let file = self.disk.open(&self.dir.join("disk-check"), OpenMode::Create)?;
-        file.write_at(&self.opened.elapsed().as_millis().to_le_bytes(), 0)?;
-        file.sync_data()
     }
 
     /// Checks every layer. Blocks on disk I/O.

@@ -8,6 +8,7 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::Budget;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::Links;
+use odgm_transport::uptime;
 use tokio::time::MissedTickBehavior;
 
 use crate::health::activity::{Activity, INTERVAL};
@@ -37,7 +38,7 @@ async fn sample(budget: &Budget, activity: &Activity) {
 
 async fn ping(links: &Links, activity: &Activity) {
     loop {
-        tokio::time::sleep(PING_INTERVAL).await;
+        uptime::pause(PING_INTERVAL).await;
         let pings = links.peers().into_iter().map(|(peer, name)| async move {
             let sent = Instant::now();
             links.ask(peer, &NodeRequest::Ping).await.ok()?;

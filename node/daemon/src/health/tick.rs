@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::composite::{Health, Status};
+use odgm_transport::uptime;
 
 use super::outages::OutageLog;
 use super::readiness_log::ReadinessLog;
@@ -42,6 +43,7 @@ pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>
         let node = NodeSnapshot::take(&context);
         let base = if context.host.readiness.receiver_count() > 0 { AWAITED_INTERVAL } else { INTERVAL };
         let pause = interval(base, node.replicas.len());
+        let is_quiet = base == INTERVAL && node.peers.is_empty() && context.host.stores.storage.is_idle();
         tick.check_storage(&context, &node);
         let readiness = tick.check_readiness(&node);
         if is_announced.load(Ordering::Relaxed) {
@@ -49,11 +51,25 @@ pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>
             tick.report(&context, node, readiness);
         }
         context.host.readiness.send_replace(readiness);
+        let rests = is_quiet && readiness == Readiness::Ready;
         tokio::select! {
             () = context.member.stop.cancelled() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause), if !rests => {}
+            () = rest(&context), if rests => {}
             Ok(()) = peers.changed() => {}
         }
+    }
+}
+
+/// Waits for the next round of an idle node without peers, whose replicas change only with its records.
+async fn rest(context: &NodeContext) {
+    let Some(mut records) = context.member.system().map(|system| system.map()) else {
+        return tokio::time::sleep(INTERVAL).await;
+    };
+    records.mark_unchanged();
+    tokio::select! {
+        () = uptime::pause(MAX_INTERVAL) => {}
+        Ok(()) = records.changed() => {}
     }
 }
 

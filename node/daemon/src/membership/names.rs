@@ -11,6 +11,7 @@ use odgm_shard_server::cluster::formats::{self, held_back_by};
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::{NodeRecord, recovery, transaction};
 use odgm_shard_server::replication::ShardState;
+use odgm_transport::uptime;
 
 use crate::member::Member;
 use crate::membership::system::SystemShard;
@@ -67,7 +68,7 @@ pub(crate) async fn follow(member: Arc<Member>, system: Arc<SystemShard>) {
             () = member.stop.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return } else { false },
             changed = map.changed() => if changed.is_err() { return } else { false },
-            () = tokio::time::sleep(ASK_INTERVAL) => true,
+            () = uptime::pause(ASK_INTERVAL) => true,
         };
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_transport::link::PeerId;
+use odgm_transport::uptime;
 
 use crate::disk::stores::Stores;
 use crate::member::{Failure, Member};
@@ -50,7 +51,7 @@ async fn removed_and_unused(member: &Member, stores: &Arc<Stores>) -> String {
                 }
             }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        uptime::pause(CHECK_INTERVAL).await;
     }
 }
 

@@ -26,6 +26,7 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::RpcError;
 use odgm_transport::session::Declaration;
+use odgm_transport::uptime;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -134,7 +135,7 @@ pub(crate) async fn watch(survey: Arc<Survey>, mut presence: Presence) {
         }
         tokio::select! {
             () = member.stop.cancelled() => return,
-            () = tokio::time::sleep(ROUND_INTERVAL) => {}
+            () = uptime::pause(ROUND_INTERVAL) => {}
             () = survey.known.changed.notified() => {}
             Ok(()) = peers.changed() => {}
         }

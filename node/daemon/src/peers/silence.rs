@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_transport::link::{Links, PeerId, RpcError};
+use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
 
 use super::messages::{NodeReply, NodeRequest};
@@ -54,7 +55,7 @@ impl Contact {
 pub(crate) async fn watch(links: Arc<Links>, session: Arc<ZenohSession>, interval: Duration) {
     let mut contacts = BTreeMap::<PeerId, Contact>::new();
     loop {
-        tokio::time::sleep(interval).await;
+        uptime::pause(interval).await;
         let (present, mut missing) = (links.peers(), std::mem::take(&mut contacts));
         let replies = join_all(present.keys().map(|peer| links.ask(*peer, &NodeRequest::Session))).await;
         for ((peer, name), reply) in present.iter().zip(replies) {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_storage::data::{DataView, Direction, Keyspace};
+use odgm_transport::uptime;
 
 use crate::disk::local::LocalDisk;
 use crate::shards::table::RunningReplica;
@@ -31,7 +32,7 @@ enum Fit {
 /// Monitors the followers of the shards that this node serves, until the node stops.
 pub(crate) async fn follow(disk: Arc<LocalDisk>) {
     let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
-    while disk.member.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+    while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
         let mut full_followers = BTreeSet::new();
         let lagging = disk.member.reports().behind(disk.member.now());

@@ -12,6 +12,7 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{DiskReport, Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
+use odgm_transport::uptime;
 
 use super::leadership;
 use crate::member::Member;
@@ -56,7 +57,7 @@ impl Deputy {
 /// Rebalances the groups that this node leads until the node stops.
 pub(crate) async fn follow(member: Arc<Member>) {
     let (mut ready_since, mut deputies) = (BTreeMap::new(), BTreeMap::<GroupId, Deputy>::new());
-    while member.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+    while member.stop.run_until_cancelled(uptime::pause(CHECK_INTERVAL)).await.is_some() {
         let map = member.records();
         note_ready(&member, &map, &mut ready_since);
         deputies.retain(|group, _| member.shards.get(*group).is_some());

@@ -33,7 +33,11 @@ pub(crate) struct LocalReplicas {
 
 impl VolumeHost<CoreRuntime> for LocalReplicas {
     fn writes(&self) -> u64 {
-        self.stores.bytes_written()
+        self.stores.storage.written_bytes()
+    }
+
+    fn is_resting(&self) -> bool {
+        self.stores.storage.is_idle() && self.member.links.peers().is_empty()
     }
 
     fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
@@ -102,7 +106,7 @@ impl Host<CoreRuntime> for LocalReplicas {
 
 impl ReplicaFiles for Stores {
     fn probe(&self) -> Result<()> {
-        self.probe_write()
+        self.storage.probe_disk()
     }
 
     fn data(&self, group: GroupId, replica: ReplicaId) -> Result<Arc<dyn ApplicationDataStorage>> {

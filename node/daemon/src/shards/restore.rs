@@ -12,6 +12,7 @@ use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::uptime;
 use tokio_util::sync::CancellationToken;
 
 use crate::member::Failure;
@@ -39,10 +40,10 @@ pub(crate) async fn watch(host: Arc<ShardHost>) {
 
 /// Advances the generation of a node that writes without peers, because mirrors and backups record it too.
 async fn advance_for_clients(host: &ShardHost) {
-    let mut covered = host.stores.bytes_written();
+    let mut covered = host.stores.storage.written_bytes();
     loop {
-        tokio::time::sleep(LONE_INTERVAL / 4).await;
-        let written = host.stores.bytes_written();
+        uptime::pause(if host.stores.storage.is_idle() { LONE_INTERVAL } else { LONE_INTERVAL / 4 }).await;
+        let written = host.stores.storage.written_bytes();
         if std::mem::replace(&mut covered, written) != written && host.member.links.peers().is_empty() {
             host.volume.advance();
             tokio::time::sleep(LONE_INTERVAL * 3 / 4).await;

@@ -1,6 +1,6 @@
 //! Decides which disks are stalled, and which replicas cannot serve.
 //!
-//! A write to a hung disk returns after minutes or never, without an error. So each node makes a small write in
+//! A write to a hung disk returns after minutes or never, without an error. So each node probes its disk in
 //! every round, and reports to the others. A node that stops reporting counts as stalled too. Rounds are counted
 //! instead of time, so that a pause of this process is not mistaken for a stall.
 

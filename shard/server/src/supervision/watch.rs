@@ -18,7 +18,7 @@ use super::vitals::{ROUND, Report};
 use crate::cluster::Replication;
 use crate::planted::{Bug, planted};
 use crate::replication::Role;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, until_next_second};
 
 impl<R: Runtime> Supervisor<R> {
     /// Probes the disk and reports to the other nodes. Never completes.
@@ -26,7 +26,7 @@ impl<R: Runtime> Supervisor<R> {
         Box::pin(async move {
             let mut was_stalled = false;
             loop {
-                R::sleep(ROUND).await;
+                R::sleep(if self.host.is_resting() { until_next_second::<R>() } else { ROUND }).await;
                 if self.vitals.lock().unpoisoned().begin_round(|node| self.links().epoch_of(PeerId(node.0))) {
                     self.probe();
                 }

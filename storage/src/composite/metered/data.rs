@@ -49,7 +49,7 @@ impl ApplicationDataStorage for MeteredData {
             .map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
             .sum();
         self.meter.run(|| self.inner.write_as(writer, batch, durability))?;
-        self.meter.counters().wrote(bytes as u64);
+        self.meter.wrote(bytes as u64);
         Ok(())
     }
 

@@ -27,6 +27,8 @@ use crate::{Error, KeyExpr, Result};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a poll. An incomplete result is discarded.
 const POLL_TIMEOUT: Duration = Duration::from_millis(800);
+/// Number of intervals after which a session without connections stops polling.
+const POLLS_ALONE: u32 = 10;
 
 /// Declares a watch that reports events as they arrive, plus any discrepancy that two consecutive polls
 /// confirm.
@@ -65,13 +67,17 @@ impl fmt::Debug for Watching {
 impl Declaration for Watching {}
 
 async fn poll(session: zenoh::Session, key: KeyExpr<'static>, reporter: Arc<Reporter>) {
-    let mut due = tokio::time::interval(POLL_INTERVAL);
-    due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut alone = 0;
     loop {
-        due.tick().await;
-        if let Some(found) = ask(&session, &key).await {
+        let info = session.info();
+        let is_alone = info.transports().await.next().is_none();
+        alone = if is_alone { POLLS_ALONE.min(alone + 1) } else { 0 };
+        if alone < POLLS_ALONE
+            && let Some(found) = ask(&session, &key).await
+        {
             reporter.compare(&found);
         }
+        crate::uptime::pause(POLL_INTERVAL).await;
     }
 }
 

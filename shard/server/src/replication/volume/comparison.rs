@@ -20,7 +20,7 @@ use super::message::{self, Compared, Probe, ReplicaState, TIMEOUT};
 use crate::replication::ShardState;
 use crate::replication::mst::MstShard;
 use crate::replication::raft::RaftShard;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, until_next_second};
 
 /// Interval at which the generation advances while the node writes. A copy more recent than this may go
 /// undetected.
@@ -36,6 +36,11 @@ const CONCURRENT_PROBES: usize = 256;
 pub trait VolumeHost<R: Runtime>: Send + Sync {
     /// Returns a number that changes whenever the node writes to its log or data.
     fn writes(&self) -> u64;
+
+    /// Returns whether the node has no peer and has not written for a while, so that its tasks can poll less often.
+    fn is_resting(&self) -> bool {
+        false
+    }
 
     /// Returns the Raft replica of a group, if it is running.
     fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<R>>>;
@@ -80,7 +85,7 @@ impl VolumeGuard {
             }
             covered = Some(present);
             self.save_changes::<R>().await;
-            R::sleep(INTERVAL).await;
+            R::sleep(if host.is_resting() { until_next_second::<R>() } else { INTERVAL }).await;
         }
     }
 

@@ -48,7 +48,10 @@ impl MstTable {
         self.check()?;
         let mut agreed = self.agreed.clone();
         agreed.raise(time);
-        if self.tombstones == 0 {
+        // A floor that passes no tombstone need not be stored, so an idle replica writes nothing.
+        if self.tombstones == 0
+            || tombstones(self.storage.view().as_ref(), 0, agreed.retired).next().is_none()
+        {
             self.agreed = agreed;
             return Ok(0);
         }

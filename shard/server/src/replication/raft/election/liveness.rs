@@ -254,6 +254,12 @@ impl<R: Runtime> Liveness<R> {
             .all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
     }
 
+    /// Returns whether the replica leads a group that has no other member.
+    pub(crate) fn leads_alone(&self) -> bool {
+        let state = self.lock();
+        state.standing == Standing::Leading && state.members.nodes().count() == 1
+    }
+
     pub(crate) fn describe(&self) -> &'static str {
         let state = self.lock();
         match state.standing {

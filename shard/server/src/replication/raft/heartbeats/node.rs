@@ -12,8 +12,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use odgm_shard_protocol::object::GroupId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Links, PeerId, ReplyToken};
@@ -25,7 +26,7 @@ use super::lease::Stamp;
 use crate::replication::raft::election::liveness::Liveness;
 use crate::replication::raft::election::standing::Standing;
 use crate::replication::raft::wire::node_message::{Leadership, NodeHeartbeat, NodeReply, Support};
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, until_next_second};
 
 /// Capacity of the queue of received messages.
 const QUEUE: usize = 256;
@@ -128,7 +129,7 @@ struct Task<R: Runtime> {
 impl<R: Runtime> Task<R> {
     async fn run(mut self, mut inbox: mpsc::Receiver<Received>, interval: Duration) {
         let mut in_flight = FuturesUnordered::<BoxFuture<'static, Answered<R>>>::new();
-        let mut timer = Box::pin(R::sleep(interval));
+        let mut timer: BoxFuture<'static, ()> = Box::pin(R::sleep(interval));
         loop {
             // Messages come first, so that a pause of this process is not mistaken for the silence of others.
             let event = poll_fn(|context| {
@@ -147,11 +148,23 @@ impl<R: Runtime> Task<R> {
                 }
                 Event::Interval if !self.node.is_needed() => return,
                 Event::Interval => {
-                    timer.set(R::sleep(interval));
+                    timer = self.timer(interval);
                     in_flight.extend(self.evaluate().into_iter().map(|(node, asked)| self.send(node, asked)));
                 }
             }
         }
+    }
+
+    /// Completes at the next interval. A node that is the only member of all its groups has nothing to do until a
+    /// peer connects.
+    fn timer(&self, interval: Duration) -> BoxFuture<'static, ()> {
+        let mut peers = self.node.links.watch();
+        let has_peers = !peers.borrow_and_update().is_empty();
+        if has_peers || !self.node.replicas().values().all(|replica| replica.leads_alone()) {
+            return Box::pin(R::sleep(interval));
+        }
+        let sleep = Box::pin(R::sleep(until_next_second::<R>()));
+        Box::pin(select(sleep, Box::pin(async move { peers.changed().await })).map(drop))
     }
 
     /// Updates the standing of every replica, and returns what to ask of each node.
