@@ -198,7 +198,8 @@ impl CompositeStorage {
         self.check_write_buffers((held + others) as u64 + 1)?;
         self.check_inodes(&dir)?;
         self.disk.create_dir_all(&dir)?;
-        if self.engine.is_some() {
+        let backend = self.layers_of(&dir).data;
+        if backend == DataBackend::Fjall {
             checkpoints::set_damaged_aside(&self.dir, &dir.join(CHECKPOINTS))?;
         }
         let data = self.noted(Layer::Data, group, self.open_data(&dir))?;
@@ -209,8 +210,11 @@ impl CompositeStorage {
             dir: dir.join(CHECKPOINTS),
             log: self.noted(Layer::Log, group, self.log.group(group))?,
             snapshots: Arc::new(MeteredSnapshots::new(snapshots, self.meter(Layer::Snapshot, group))),
-            data: Arc::new(MeteredData::new(data, self.meter(Layer::Data, group))),
-            backend: self.options.data.backend,
+            data: Arc::new(MeteredData::new(
+                data,
+                LayerMeter { is_on_disk: backend == DataBackend::Fjall, ..self.meter(Layer::Data, group) },
+            )),
+            backend,
             retain: self.options.snapshot.retain,
         };
         self.shards().insert((group, replica), shard::Open::of(&shard));
@@ -257,6 +261,10 @@ impl CompositeStorage {
         self.dir.join(SHARDS).join(format!("{}-{replica}", group.0))
     }
 
+    fn layers_of(&self, replica: &Path) -> Layers {
+        Layers::from(&self.options).of_replica(replica)
+    }
+
     fn meter(&self, layer: Layer, group: GroupId) -> LayerMeter {
         LayerMeter { layer, group: Some(group), ..self.meter.clone() }
     }
@@ -274,6 +282,10 @@ impl CompositeStorage {
 
     fn open_data(&self, dir: &Path) -> Result<Arc<dyn SnapshotCapableStorage>> {
         Ok(match &self.engine {
+            // The quota of the collection limits it. A write that this layer refused would stop the replica.
+            _ if Layers::is_kept_in_memory(dir) => {
+                Arc::new(MemoryData::with_disk(u64::MAX, self.disk.clone()))
+            }
             Some(engine) => engine.open(&dir.join("data"))?,
             None => Arc::new(MemoryData::with_disk(self.options.data.options.max_bytes, self.disk.clone())),
         })
@@ -281,7 +293,7 @@ impl CompositeStorage {
 
     fn open_snapshots(&self, dir: &Path) -> Result<Arc<dyn RaftSnapshotStorage>> {
         let options = self.options.snapshot.options.clone();
-        Ok(match self.options.snapshot.backend {
+        Ok(match self.layers_of(dir).snapshot {
             SnapshotBackend::CompressedFile => {
                 FileSnapshots::open(self.disk.clone(), &dir.join("snapshots"), options)?
             }

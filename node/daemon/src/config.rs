@@ -10,7 +10,7 @@ pub(crate) use convert::ORDINAL;
 use odgm_shard_server::cluster::CollectionSpec;
 use odgm_shard_server::cluster::capture::CaptureSpec;
 use odgm_shard_server::cluster::collection::{DEFAULT_PARTITIONS, EventsSpec, Replication};
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::limits::LimitsSpec;
 pub use odgm_shard_server::replication::raft::ReadMode;
 pub use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
@@ -45,6 +45,7 @@ pub use http::{HttpLimits, HttpOptions};
 pub use layers::{Loaded, SetError, Setting};
 pub use memory::MemoryLimit;
 pub use odgm_shard_protocol::quantity::{Period, PeriodRange, Size};
+pub use odgm_shard_server::cluster::description::Storage;
 pub(crate) use ports::DataAccess;
 pub use reload::ReloadedAccess;
 pub use secret::Password;
@@ -80,6 +81,8 @@ pub struct NodeConfig {
     pub collections: Vec<CollectionSpec>,
     /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
     pub captures: BTreeMap<String, Vec<CaptureSpec>>,
+    /// The `storage` of those collections by name, unless it is the default.
+    pub collection_storage: BTreeMap<String, Storage>,
 }
 
 impl Default for NodeConfig {
@@ -95,6 +98,7 @@ impl Default for NodeConfig {
             limits: LimitOptions::default(),
             collections: vec![default_collection()],
             captures: BTreeMap::new(),
+            collection_storage: BTreeMap::new(),
         }
     }
 }
@@ -106,13 +110,15 @@ impl NodeConfig {
     }
 
     /// Returns a configured collection with its captures.
-    pub(crate) fn description(&self, spec: &CollectionSpec) -> CollectionDescription {
-        let capture = self.captures.get(&spec.name).cloned().unwrap_or_default();
-        CollectionDescription { spec: spec.clone(), capture }
+    pub(crate) fn description(&self, spec: &CollectionSpec) -> CollectionDefinition {
+        let mut definition = CollectionDefinition::from(spec.clone());
+        definition.capture = self.captures.get(&spec.name).cloned().unwrap_or_default();
+        definition.storage = self.collection_storage.get(&spec.name).copied().unwrap_or_default();
+        definition
     }
 
     /// Returns all configured collections with their captures.
-    pub(crate) fn descriptions(&self) -> Vec<CollectionDescription> {
+    pub(crate) fn descriptions(&self) -> Vec<CollectionDefinition> {
         self.collections.iter().map(|spec| self.description(spec)).collect()
     }
 }
@@ -130,7 +136,7 @@ struct Written {
     storage: StorageOptions,
     raft: RaftOptions,
     limits: LimitOptions,
-    collections: Vec<CollectionDescription>,
+    collections: Vec<CollectionDefinition>,
 }
 
 impl Default for Written {
@@ -153,6 +159,7 @@ impl From<NodeConfig> for Written {
             limits,
             collections: _,
             captures: _,
+            collection_storage: _,
         } = config;
         Written { node, cluster, zenoh, access, http, storage, raft, limits, collections }
     }
@@ -163,8 +170,22 @@ impl From<Written> for NodeConfig {
         let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections } = written;
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
         let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
+        let chosen = collections.iter().filter(|it| !it.storage.is_default());
+        let collection_storage = chosen.map(|it| (it.spec.name.clone(), it.storage)).collect();
         let collections = collections.into_iter().map(|it| it.spec).collect();
-        NodeConfig { node, cluster, zenoh, access, http, storage, raft, limits, collections, captures }
+        NodeConfig {
+            node,
+            cluster,
+            zenoh,
+            access,
+            http,
+            storage,
+            raft,
+            limits,
+            collections,
+            captures,
+            collection_storage,
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
+use crate::config::Storage;
 use crate::membership::upgrade;
 use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
@@ -103,17 +104,20 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
         let not_released = host.member.shards.not_released().get(&shard.group).copied();
         let not_released = not_released.map(|replica| ReplicaRecord { replica, node: host.member.node });
         if let Some(record) = not_released.or(here) {
+            let is_volatile =
+                collection.storage == Storage::Memory && collection.spec.replication != Replication::Raft;
             let wanting = WantedReplica {
                 collection: name.clone(),
                 partition,
                 partitions,
                 replication: collection.spec.replication,
+                storage: collection.storage,
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),
                 settings: host.member.shards.settings(&collection.spec),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
-                    is_rewound: collection.rewound || collection.restore.is_some(),
+                    is_rewound: collection.rewound || collection.restore.is_some() || is_volatile,
                     role: collection.role(),
                     mode,
                     inherited: inherited[name].clone(),

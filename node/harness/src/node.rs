@@ -85,8 +85,6 @@ impl Node {
             own,
         };
         node.set_own_places();
-        // With the default size, each new node writes 200 MB of zeroes.
-        node.set("storage.log.segment_bytes=1MiB");
         node
     }
 

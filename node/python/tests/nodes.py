@@ -78,7 +78,6 @@ class Node:
         )
         self.url = f"http://127.0.0.1:{self._http}"
         self.config: dict[str, Any] = {
-            "storage": {"log": {"segment_bytes": "1MiB"}},
             "node": {"name": name, "data_dir": str(self.directory / "data")},
             "cluster": {"listen": [self.peer]},
             "zenoh": {"listen": [self.endpoint]},

@@ -66,7 +66,7 @@ impl CompositeStorage {
             .iter()
             .try_for_each(|name| aside::remove(&dir.join(name)))?;
         self.meter.faults.forget(group);
-        match self.options.snapshot.backend {
+        match self.layers_of(&dir).snapshot {
             // A replica whose data is older than its snapshot imports the snapshot when it starts.
             SnapshotBackend::CompressedFile => self.disk.rename(&refilled, &dir.join("snapshots"))?,
             SnapshotBackend::MemorySnapshot => {

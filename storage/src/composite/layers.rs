@@ -60,6 +60,22 @@ impl Layers {
     /// The temporary name of the file while it is written.
     pub(crate) const PARTIAL: &str = "storage.partial";
 
+    /// The name of the empty file that marks a replica whose collection is kept in memory.
+    pub(super) const MEMORY_MARKER: &str = "memory";
+
+    /// Returns whether the replica in this directory is kept in memory, whatever the backends of its node.
+    pub(crate) fn is_kept_in_memory(replica: &Path) -> bool {
+        replica.join(Self::MEMORY_MARKER).exists()
+    }
+
+    /// Returns the backends of the replica in this directory. Data in memory is loaded from stored snapshots.
+    pub(crate) fn of_replica(self, replica: &Path) -> Layers {
+        match Self::is_kept_in_memory(replica) {
+            true => Layers { data: DataBackend::Memory, snapshot: SnapshotBackend::CompressedFile, ..self },
+            false => self,
+        }
+    }
+
     /// Reads the file from a data directory. Returns `None` if it does not exist.
     ///
     /// # Errors

@@ -1,14 +1,31 @@
-//! Listing and removal of the replicas on disk.
+//! Marking, listing and removal of the replicas on disk.
 
 use std::path::Path;
 
 use super::directory::SHARDS;
-use super::{CompositeStorage, LogBackend, aside, removal, shard};
+use super::{CompositeStorage, Layers, LogBackend, aside, removal, shard};
+use crate::disk::OpenMode;
 use crate::log::{GroupId, wait_durable};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 impl CompositeStorage {
+    /// Makes a replica keep its data in memory, from its first open on. Returns whether it already did. Durable on
+    /// return.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn keep_in_memory(&self, group: GroupId, replica: u64) -> Result<bool> {
+        let dir = self.shard_dir(group, replica);
+        if Layers::is_kept_in_memory(&dir) {
+            return Ok(true);
+        }
+        self.disk.create_dir_all(&dir)?;
+        self.disk.open(&dir.join(Layers::MEMORY_MARKER), OpenMode::Create)?;
+        self.disk.sync_dir(&dir)?;
+        self.disk.sync_dir(&self.dir.join(SHARDS)).map(|()| false)
+    }
+
     /// Removes a replica from the log and the disk. The replica must not be open. Blocks on disk I/O. Once
     /// started, the removal always completes: after a crash, the next open resumes it.
     ///

@@ -72,22 +72,15 @@ impl Contents {
         let name = format!("{}-{replica}", group.0);
         let (dir, copy) = (self.doctor.shards_dir().join(&name), Scratch(self.doctor.scratch.join(&name)));
         lost::refuse(&RealDisk, &dir)?;
-        let original = dir.join("data");
-        if self.layers.data == DataBackend::Fjall && original.exists() {
+        let (original, layers) = (dir.join("data"), self.layers.of_replica(&dir));
+        if layers.data == DataBackend::Fjall && original.exists() {
             mirror::copy(&original, &copy.0)?;
         }
         let data = self
             .engine
             .open(&copy.0)
             .map_err(|error| mirror::with_source_paths(error, &copy.0, &original))?;
-        Ok(StoppedReplica {
-            group,
-            dir,
-            layers: self.layers,
-            log: self.log.clone(),
-            data,
-            _scratch: Some(copy),
-        })
+        Ok(StoppedReplica { group, dir, layers, log: self.log.clone(), data, _scratch: Some(copy) })
     }
 
     /// Opens the directory for writing, with the backends that wrote it. The directory is unlocked for a moment.

@@ -82,6 +82,7 @@ pub(super) fn check_all(
             continue;
         }
         report.checked.replicas += 1;
+        let layers = layers.of_replica(&replica.dir);
         let mut replica_check = ReplicaCheck { replica: &replica, layers, report };
         if layers.data == DataBackend::Fjall {
             replica_check.data(&engine, &scratch.join("data"))?;

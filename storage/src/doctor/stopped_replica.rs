@@ -51,10 +51,11 @@ pub struct StoppedReplica {
 impl StoppedReplica {
     /// Wraps the open layers of a replica. Writes to its data change the data directory.
     pub fn in_place(group: GroupId, shard: &ShardStorage, layers: Layers) -> Self {
+        let dir = shard.checkpoints().parent().map(Path::to_owned).unwrap_or_default();
         StoppedReplica {
             group,
-            dir: shard.checkpoints().parent().map(Path::to_owned).unwrap_or_default(),
-            layers,
+            layers: layers.of_replica(&dir),
+            dir,
             log: LogSource::Open(shard.log().clone()),
             data: shard.data().clone(),
             _scratch: None,

@@ -118,6 +118,7 @@ fn a_kill_without_a_journal_leaves_the_batches_up_to_a_flush() {
     kill_repeatedly(|round| round % 5 != 1);
 }
 
+#[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
 fn kill_repeatedly(is_behind: fn(u64) -> bool) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = dir.path().join("store");
@@ -140,7 +141,7 @@ fn kill_repeatedly(is_behind: fn(u64) -> bool) {
         // Aims at the moment in which a flush has changed only some of the trees.
         if is_behind(round) {
             let _ = (0..100_000).any(|_| path.join("1/undo").exists());
-            std::thread::sleep(std::time::Duration::from_micros(slot(round) % 5000));
+            std::thread::park_timeout(std::time::Duration::from_micros(slot(round) % 5000));
         }
         child.kill().unwrap();
         known = acknowledged.last().unwrap_or(known);

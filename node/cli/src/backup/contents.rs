@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use odgm_shard_client::copy::Tally;
 use odgm_shard_server::cluster::Replication;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub(crate) struct Header {
     pub(crate) created_unix_ms: u64,
     /// The version of the program that wrote the backup.
     pub(crate) version: String,
-    pub(crate) collections: Vec<CollectionDescription>,
+    pub(crate) collections: Vec<CollectionDefinition>,
     /// Greater than the order and the time of every backup that was in the directory. Backups are sorted by the greater
     /// of their order and their time, so a wrong clock cannot reorder them.
     #[serde(default)]
@@ -60,7 +60,7 @@ impl Header {
         }
     }
 
-    pub(crate) fn add(&mut self, description: CollectionDescription, mut source: Source) {
+    pub(crate) fn add(&mut self, description: CollectionDefinition, mut source: Source) {
         if description.spec.replication != Replication::Raft {
             source.revisions = 0;
         }

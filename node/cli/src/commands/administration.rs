@@ -8,8 +8,7 @@ use odgm_shard_client::{ClientError, CollectionMeta, GridClient};
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::capture::CaptureSpec;
-use odgm_shard_server::cluster::collection::CollectionUpdate;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
 use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
@@ -50,10 +49,20 @@ pub(super) async fn collection(
     command: Collection,
 ) -> Result<(), Failure> {
     let mut done = match command {
-        Collection::Create { name, file, partitions, replicas, replication, capture, index, rid } => {
+        Collection::Create {
+            name,
+            file,
+            partitions,
+            replicas,
+            replication,
+            storage,
+            capture,
+            index,
+            rid,
+        } => {
             let body = match file {
                 Some(path) => {
-                    description::settings::<CollectionDescription>(&name, Some(&path), &read(&path)?)?
+                    description::settings::<CollectionDefinition>(&name, Some(&path), &read(&path)?)?
                 }
                 None => {
                     let capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
@@ -61,18 +70,19 @@ pub(super) async fn collection(
                         ("partitions", partitions.map(|n| json!(n))),
                         ("replicas", replicas.map(|n| json!(n))),
                         ("replication", replication.map(|kind| json!(kind))),
+                        ("storage", storage.map(|storage| json!(storage))),
                         ("capture", (!capture.is_empty()).then(|| json!(capture))),
                         ("indexes", (!index.is_empty()).then(|| json!(index))),
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
                     let given = Value::Object(given.collect()).to_string();
-                    description::settings::<CollectionDescription>(&name, None, given.as_bytes())?
+                    description::settings::<CollectionDefinition>(&name, None, given.as_bytes())?
                 }
             };
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
         Collection::Update { name, file, rid } => {
-            let body = description::settings::<CollectionUpdate>(&name, Some(&file), &read(&file)?)?;
+            let body = description::settings::<UpdateBody>(&name, Some(&file), &read(&file)?)?;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,

@@ -17,6 +17,7 @@ pub(super) const ORDER: &[&str] = &[
     "name",
     "partitions",
     "replication",
+    "storage",
     "partition",
     "serving",
     "replicas",

@@ -6,8 +6,7 @@ use std::time::Duration;
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_shard_server::cluster::collection::CollectionUpdate;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
 use odgm_shard_server::cluster::repartition::{self, Phase};
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, restore, standby, transaction};
 use odgm_shard_server::replication::ShardState;
@@ -39,6 +38,9 @@ fn summary(admin: &Admin, map: &ClusterMap, name: &CollectionName, collection: &
     described["events"] = json!(collection.spec.events);
     described["indexes"] = json!(collection.spec.indexes);
     described["limits"] = json!(collection.spec.limits);
+    if !collection.storage.is_default() {
+        described["storage"] = json!(collection.storage);
+    }
     if let Some(tombstones) = collection.spec.tombstones() {
         described["tombstones"] = json!(tombstones);
     }
@@ -73,7 +75,7 @@ pub(super) async fn create(
     name: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
-    let description: CollectionDescription = request.body_named(name)?;
+    let description: CollectionDefinition = request.body_named(name)?;
     let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
     captures::check(admin, name, &description.capture)?;
     // A deleted collection of this name may still accept writes, which would be lost.
@@ -85,8 +87,10 @@ pub(super) async fn create(
     let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let operation = match source {
-            Some(source) => restore::begin(map, &description, source, *incarnation.as_bytes(), per_node)?,
-            None => transaction::create_described(map, &description, *incarnation.as_bytes(), per_node)?,
+            Some(source) => {
+                restore::begin_defined(map, &description, source, *incarnation.as_bytes(), per_node)?
+            }
+            None => transaction::create_defined(map, &description, *incarnation.as_bytes(), per_node)?,
         };
         Ok((operation, stored_reply(&description, &incarnation.simple().to_string())))
     });
@@ -97,7 +101,7 @@ pub(super) async fn create(
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
-fn stored_reply(description: &CollectionDescription, incarnation: &str) -> Value {
+fn stored_reply(description: &CollectionDefinition, incarnation: &str) -> Value {
     let mut described = json!(description);
     described["collection"] = json!(description.spec.name);
     described["hash"] = json!("crc32");
@@ -156,12 +160,14 @@ pub(super) async fn update(
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let parsed = collection_name(name)?;
-    let update: CollectionUpdate = request.body_named(name)?;
+    let body: UpdateBody = request.body_named(name)?;
+    let update = body.changes();
     captures::check(admin, name, update.capture.as_deref().unwrap_or_default())?;
     let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let survey = ReplicaSurvey::take(admin).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let limits = survey.placement_limits();
+        map.collections.get(&parsed).map_or(Ok(()), |current| body.check(&current.record.definition()))?;
         let operation = match request.op.as_deref() {
             Some("restored") => {
                 restore::finish(map, &parsed, request.parameter("id"), update.clone(), &limits)?
@@ -169,9 +175,10 @@ pub(super) async fn update(
             _ => transaction::update_collection(map, &parsed, update.clone(), &limits)?,
         };
         let first = map.collections.get(&parsed).and_then(|collection| {
-            let spec = update.clone().apply(&collection.record.spec).ok()?;
-            let capture = update.capture.as_ref().unwrap_or(&collection.record.capture).clone();
-            Some(stored_reply(&CollectionDescription { spec, capture }, &collection.record.incarnation))
+            let mut after = collection.record.definition();
+            after.spec = update.clone().apply(&after.spec).ok()?;
+            after.capture = update.capture.clone().unwrap_or(after.capture);
+            Some(stored_reply(&after, &collection.record.incarnation))
         });
         Ok((operation, first.unwrap_or_default()))
     });

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
 use crate::member::Member;
@@ -15,9 +15,9 @@ use crate::peers::system_requests::ask_system_shard;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Describes the differences between the configuration and the existing collections.
-fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<String> {
+fn differences(map: &ClusterMap, configured: &[CollectionDefinition]) -> Vec<String> {
     let mut found = Vec::new();
-    for CollectionDescription { spec, capture } in configured {
+    for CollectionDefinition { spec, capture, storage, .. } in configured {
         let Some(present) = map.collections.values().find(|present| present.record.spec.name == spec.name)
         else {
             found.push(format!(
@@ -26,7 +26,8 @@ fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<St
             ));
             continue;
         };
-        let (present, captured) = (&present.record.spec, &present.record.capture);
+        let (present, captured, stored) =
+            (&present.record.spec, &present.record.capture, present.record.storage);
         let mut differ = |what: &str, configured: String, exists: String| {
             if configured != exists {
                 found.push(format!(
@@ -41,6 +42,7 @@ fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<St
             differ("replicas", configured.to_string(), present.to_string());
         }
         differ("replication", format!("{:?}", spec.replication), format!("{:?}", present.replication));
+        differ("storage", storage.to_string(), stored.to_string());
         differ("events.enabled", spec.events.enabled.to_string(), present.events.enabled.to_string());
         let retain = |spec: &CollectionSpec| serde_json::to_string(&spec.events.retain).unwrap_or_default();
         differ("events.retain", retain(spec), retain(present));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_shard_protocol::object::{CollectionName, NodeId, ReplicaId};
 use odgm_shard_server::cluster::collection::CollectionUpdate;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::moves::PlacementLimits;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::{Standing, Votes};
@@ -78,11 +78,13 @@ fn operation(map: &ClusterMap, request: &AdminRequest) -> Option<Operation> {
     let (name, incarnation) = (request.path.get(1)?, [7; 16]);
     match request.op.as_deref()? {
         "create" | "restore" => {
-            let description: CollectionDescription = request.body_named(name).ok()?;
+            let description: CollectionDefinition = request.body_named(name).ok()?;
             capture::check_root(&description.capture, ROOT).ok()?;
             match request.parameter("id") {
-                Some(id) => restore::begin(map, &description, id, incarnation, REPLICAS_PER_NODE).ok(),
-                None => transaction::create_described(map, &description, incarnation, REPLICAS_PER_NODE).ok(),
+                Some(id) => {
+                    restore::begin_defined(map, &description, id, incarnation, REPLICAS_PER_NODE).ok()
+                }
+                None => transaction::create_defined(map, &description, incarnation, REPLICAS_PER_NODE).ok(),
             }
         }
         "update" => {

@@ -137,7 +137,8 @@ pub struct DataOptions {
     /// Total memtable size for all shards of the node: at least 8 MiB, and at least 64 KiB per running
     /// replica. A replica does not start if the buffer has no capacity left. Default 256 MiB.
     pub write_buffer_bytes: Size,
-    /// Maximum size of one shard with the `memory` backend, at least 1 MiB. Default 512 MiB.
+    /// Maximum size of one shard with the `memory` backend, at least 1 MiB. Also sets the default quota of a
+    /// collection with `storage: memory`. Default 512 MiB.
     pub max_bytes: Size,
 }
 

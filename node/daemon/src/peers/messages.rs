@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::Votes;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
@@ -54,7 +54,7 @@ pub(crate) enum NodeRequest {
     #[serde(rename = "ensure")]
     CreateCollections {
         /// The collections in the sender's configuration.
-        collections: Vec<CollectionDescription>,
+        collections: Vec<CollectionDefinition>,
     },
     /// Asks whether this replica was permanently removed from its group. Sent to the node that serves the
     /// group.

@@ -1,7 +1,7 @@
 //! The requests that the node which serves the system shard answers: they read or change the cluster's records.
 
 use odgm_shard_protocol::object::NodeId;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, moves};
 use odgm_shard_server::replication::ShardState;
@@ -68,7 +68,7 @@ async fn execute(
 async fn create_missing(
     member: &Member,
     system: &SystemShard,
-    descriptions: &[CollectionDescription],
+    descriptions: &[CollectionDefinition],
 ) -> Result<(), ChangeError> {
     for description in descriptions {
         let spec = &description.spec;
@@ -78,7 +78,7 @@ async fn create_missing(
             if map.lacking(std::slice::from_ref(spec)).next().is_none() {
                 return Ok((None, false));
             }
-            Ok((Some(transaction::create_described(map, description, incarnation, per_node)?), true))
+            Ok((Some(transaction::create_defined(map, description, incarnation, per_node)?), true))
         });
         if created.await? {
             tracing::info!(collection = spec.name, "created");

@@ -12,11 +12,15 @@ use odgm_shard_server::supervision::Supervisor;
 use odgm_transport::Session;
 use tokio::sync::watch;
 
+use crate::config::Storage;
 use crate::consistency::state::Consistency;
 use crate::disk::stores::Stores;
 use crate::health::readiness::Readiness;
 use crate::member::Member;
 use crate::membership::enrolment::Enrolment;
+
+/// The memory that an object uses in addition to its key and value.
+const OBJECT_OVERHEAD_BYTES: u64 = 512;
 
 /// The host of this node's replicas.
 #[derive(Debug)]
@@ -47,9 +51,11 @@ impl ShardHost {
         }
         let value_bytes =
             spec.value_bytes.map_or(of_node.value_bytes, |size| size.bytes().min(of_node.value_bytes));
+        let memory = (collection.storage == Storage::Memory)
+            .then(|| self.member.config.storage.data.max_bytes.bytes());
         let quota = Quota {
-            objects: spec.objects,
-            bytes: spec.bytes.map(Size::bytes),
+            objects: spec.objects.or_else(|| memory.map(|bytes| bytes / 2 / OBJECT_OVERHEAD_BYTES)),
+            bytes: spec.bytes.map(Size::bytes).or_else(|| memory.map(|bytes| bytes / 2)),
             writes_per_second: spec.writes_per_second,
         };
         Limits { value_bytes, quota, ..of_node }

@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use super::{incomplete, reconfigure, restore};
 use crate::admin;
+use crate::config::Storage;
 use crate::process::pressure::pressure;
 use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
@@ -34,6 +35,7 @@ pub(super) struct WantedReplica {
     pub(super) incarnation: String,
     pub(super) incarnation_bytes: [u8; 16],
     pub(super) replication: Replication,
+    pub(super) storage: Storage,
     pub(super) settings: Settings,
     pub(super) limits: Limits,
     pub(super) tombstones: Duration,
@@ -64,6 +66,13 @@ pub(super) async fn start(
 ) -> anyhow::Result<Arc<RunningReplica>> {
     let assigned = Assigned { group, replica: wanted.record.replica, kind: wanted.replication };
     let placement = wanted.shard.replicas.clone();
+    // Such a replica starts empty, whatever became of its directory.
+    if wanted.storage == Storage::Memory
+        && wanted.replication != Replication::Raft
+        && host.volume.is_restored(group)
+    {
+        host.volume.set_rejoined(group);
+    }
     let is_restored =
         host.supervisor.before_start(assigned, &placement).await.context("the replica is not rebuilt yet")?;
     let began = host.member.now();
@@ -76,10 +85,23 @@ pub(super) async fn start(
     let tracker = Arc::<ChangeTracker>::default();
     let (stores, sink) = (host.stores.clone(), tracker.sink(inbox.sink(events.sink())));
     let replica = wanted.record.replica;
-    let opening =
-        move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
-    let (parts, incomplete) =
+    let opening = move || {
+        let was_emptied = wanted.storage == Storage::Memory
+            && stores.storage.keep_in_memory(odgm_storage::log::GroupId(group.0), replica.0)?;
+        anyhow::Ok((
+            stores.replica(group, replica, sink)?,
+            stores.is_incomplete(group, replica)?,
+            was_emptied,
+        ))
+    };
+    let (parts, incomplete, was_emptied) =
         tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
+    if was_emptied {
+        host.supervisor
+            .refill_memory(assigned, &placement, parts.data.storage())
+            .await
+            .context("copying the objects")?;
+    }
     let opened = host.member.now();
     let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));

@@ -139,3 +139,28 @@ async fn a_lock_in_a_batch_is_granted_only_if_it_does_not_wait() {
     });
     assert_eq!(Vec::from_iter(outcomes), ["INVALID_PARAMETER", "token 1", "LOCKED"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_batch_serves_all_partitions_of_a_node_also_while_they_move() {
+    let mut cluster = Cluster::start(&Setup { partitions: 16, ..Setup::default() });
+    let client = cluster.client(0).await;
+    let things = client.collection("default").unwrap();
+    let keys = Vec::from_iter((0..CALLS).map(|number| format!("n{number}")));
+    let round = async |expected: u32| {
+        let done = try_join_all(keys.iter().map(|key| things.increment(key, 1).into_future())).await.unwrap();
+        assert!(done.iter().all(|done| done.value == expected.to_string()));
+    };
+    round(1).await;
+    cluster[2].signal_stop();
+    let mut rounds = 1;
+    while cluster[2].ended().is_none() {
+        rounds += 1;
+        round(rounds).await;
+    }
+    client.meta(&odgm_harness::collection("default")).await.unwrap();
+    let before = batches(&cluster[0]) + batches(&cluster[1]);
+    round(rounds + 1).await;
+    let sent = batches(&cluster[0]) + batches(&cluster[1]) - before;
+    assert!((1..16).contains(&sent), "{sent} batches");
+    client.session().close().unwrap();
+}

@@ -9,13 +9,14 @@ use odgm_node_daemon::config::NodeConfig;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 14] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
     "node/daemon/src/config/access.rs",
     "shard/server/src/cluster/capture/spec.rs",
     "shard/server/src/cluster/collection.rs",
+    "shard/server/src/cluster/description.rs",
     "shard/server/src/cluster/limits.rs",
     "shard/server/src/cluster/replication.rs",
     "shard/server/src/cluster/tombstones.rs",
@@ -125,15 +126,20 @@ fn the_configuration_page_matches_the_doc_comments() {
     for source in SOURCES {
         types_of(&std::fs::read_to_string(root.join(source)).unwrap(), &mut types);
     }
-    // Captures are written inside their collections.
-    types.get_mut("NodeConfig").unwrap().retain(|section| section.name != "captures");
-    let capture = Part { name: "capture".into(), kind: "Vec<CaptureSpec>".into(), says: String::new() };
-    types.get_mut("CollectionSpec").unwrap().push(capture);
+    // These are written inside their collections.
+    types
+        .get_mut("NodeConfig")
+        .unwrap()
+        .retain(|section| !["captures", "collection_storage"].contains(&&*section.name));
+    let further =
+        types.remove("CollectionDefinition").unwrap().into_iter().filter(|part| part.name != "spec");
+    types.get_mut("CollectionSpec").unwrap().extend(further);
     let mut defaults = serde_json::to_value(NodeConfig::default()).unwrap();
     let any = "collections=[{name: any}]".parse().unwrap();
     let given = NodeConfig::load(None, [], &[any]).unwrap().config;
     defaults["collections"] = serde_json::to_value(&given.collections[0]).unwrap();
     defaults["collections"]["name"] = Value::Null;
+    defaults["collections"]["storage"] = "disk".into();
 
     let mut tables = String::new();
     for section in &types["NodeConfig"] {

@@ -1,16 +1,76 @@
-//! The description of a collection, as users write it: a [`CollectionSpec`] and its captures.
+//! The description of a collection, as users write it: a [`CollectionSpec`] and its further settings.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::capture::CaptureSpec;
-use super::collection::{CollectionSpec, EventsSpec, IndexRecord, default_partitions};
+use super::collection::{
+    CollectionSpec, CollectionUpdate, EventsSpec, IndexRecord, SpecError, default_partitions,
+};
 use super::limits::LimitsSpec;
 use super::replication::Replication;
 use super::tombstones::TombstonesSpec;
 
-/// Everything that is given when a collection is created.
+/// Where the replicas of a collection keep its objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Storage {
+    /// In the data backend of their nodes.
+    #[default]
+    Disk,
+    /// In memory.
+    Memory,
+}
+
+impl Storage {
+    /// Returns whether this is the default, which earlier versions assume and must not be sent.
+    pub fn is_default(&self) -> bool {
+        *self == Storage::Disk
+    }
+}
+
+impl fmt::Display for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Everything that is given when a collection is created. Build it from a [`CollectionSpec`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Fields", into = "Fields")]
+#[non_exhaustive]
+pub struct CollectionDefinition {
+    /// The settings that have no field here.
+    pub spec: CollectionSpec,
+    /// The existing zenoh keys that the collection stores.
+    pub capture: Vec<CaptureSpec>,
+    /// Where the objects are kept.
+    pub storage: Storage,
+}
+
+impl From<CollectionSpec> for CollectionDefinition {
+    fn from(spec: CollectionSpec) -> Self {
+        CollectionDescription::from(spec).into()
+    }
+}
+
+impl From<CollectionDescription> for CollectionDefinition {
+    fn from(CollectionDescription { spec, capture }: CollectionDescription) -> Self {
+        CollectionDefinition { spec, capture, storage: Storage::default() }
+    }
+}
+
+impl From<CollectionDefinition> for CollectionDescription {
+    fn from(CollectionDefinition { spec, capture, .. }: CollectionDefinition) -> Self {
+        CollectionDescription { spec, capture }
+    }
+}
+
+/// The part of a [`CollectionDefinition`] that version 0.2 knows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "CollectionDefinition", into = "CollectionDefinition")]
 pub struct CollectionDescription {
     /// All settings except the captures.
     pub spec: CollectionSpec,
@@ -46,22 +106,93 @@ struct Fields {
     limits: LimitsSpec,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     capture: Vec<CaptureSpec>,
+    #[serde(default, skip_serializing_if = "Storage::is_default")]
+    storage: Storage,
 }
 
-impl From<Fields> for CollectionDescription {
+impl From<Fields> for CollectionDefinition {
     fn from(fields: Fields) -> Self {
-        let Fields { name, partitions, replicas, replication, events, indexes, tombstones, limits, capture } =
+        let Fields { name, partitions, replicas, replication, events, indexes, tombstones, limits, .. } =
             fields;
         let spec =
             CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits };
-        CollectionDescription { spec, capture }
+        CollectionDefinition { spec, capture: fields.capture, storage: fields.storage }
     }
 }
 
-impl From<CollectionDescription> for Fields {
-    fn from(CollectionDescription { spec, capture }: CollectionDescription) -> Self {
+impl From<CollectionDefinition> for Fields {
+    fn from(CollectionDefinition { spec, capture, storage }: CollectionDefinition) -> Self {
         let CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits } =
             spec;
-        Fields { name, partitions, replicas, replication, events, indexes, tombstones, limits, capture }
+        Fields {
+            name,
+            partitions,
+            replicas,
+            replication,
+            events,
+            indexes,
+            tombstones,
+            limits,
+            capture,
+            storage,
+        }
+    }
+}
+
+/// The body of an update: a [`CollectionUpdate`], and the settings that it may only repeat.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename = "CollectionUpdate")]
+pub struct UpdateBody {
+    name: Option<String>,
+    partitions: Option<u32>,
+    replicas: Option<u32>,
+    replication: Option<Replication>,
+    events: Option<EventsSpec>,
+    indexes: Option<Vec<IndexRecord>>,
+    tombstones: Option<TombstonesSpec>,
+    limits: Option<LimitsSpec>,
+    capture: Option<Vec<CaptureSpec>>,
+    storage: Option<Storage>,
+}
+
+impl UpdateBody {
+    /// Returns the changes.
+    pub fn changes(&self) -> CollectionUpdate {
+        let UpdateBody {
+            name,
+            partitions,
+            replicas,
+            replication,
+            events,
+            indexes,
+            tombstones,
+            limits,
+            capture,
+            ..
+        } = self.clone();
+        CollectionUpdate {
+            name,
+            partitions,
+            replicas,
+            replication,
+            events,
+            indexes,
+            tombstones,
+            limits,
+            capture,
+        }
+    }
+
+    /// Checks the settings that are fixed at creation.
+    ///
+    /// # Errors
+    /// Names the setting that differs.
+    pub fn check(&self, current: &CollectionDefinition) -> Result<(), SpecError> {
+        match self.storage.is_none_or(|storage| storage == current.storage) {
+            true => Ok(()),
+            false => {
+                Err(SpecError::Invalid(format!("storage is fixed at creation, and is {}", current.storage)))
+            }
+        }
     }
 }

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use crate::cluster::CollectionSpec;
 use crate::cluster::capture::CaptureSpec;
+use crate::cluster::description::{CollectionDefinition, Storage};
 use crate::cluster::program::Program;
 use crate::state::{Check, CheckKind, Operation, Step};
 
@@ -110,6 +111,9 @@ pub struct CollectionRecord {
     /// Present once the collection was demoted or promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyRecord>,
+    /// Where the objects are kept.
+    #[serde(default, skip_serializing_if = "Storage::is_default")]
+    pub storage: Storage,
 }
 
 /// The part of a collection in a failover between clusters.
@@ -168,6 +172,11 @@ pub struct RestoreRecord {
 }
 
 impl CollectionRecord {
+    /// Returns the settings from which the collection can be created again.
+    pub fn definition(&self) -> CollectionDefinition {
+        CollectionDefinition { spec: self.spec.clone(), capture: self.capture.clone(), storage: self.storage }
+    }
+
     /// Returns whether the collection is being restored.
     pub fn is_restoring(&self) -> bool {
         self.restore.as_ref().is_some_and(|restore| !restore.complete)

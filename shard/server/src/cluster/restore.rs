@@ -4,7 +4,7 @@ use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::CollectionName;
 
 use super::collection::CollectionUpdate;
-use super::description::CollectionDescription;
+use super::description::{CollectionDefinition, CollectionDescription};
 use super::error::Refused;
 use super::moves::PlacementLimits;
 use super::program::APPLICATION_COMMANDS;
@@ -24,15 +24,29 @@ pub fn begin(
     incarnation: [u8; 16],
     replicas_per_node: usize,
 ) -> Result<Operation, Refused> {
+    begin_defined(map, &description.clone().into(), source, incarnation, replicas_per_node)
+}
+
+/// Like [`begin`], with all settings.
+///
+/// # Errors
+/// See [`begin`].
+pub fn begin_defined(
+    map: &ClusterMap,
+    description: &CollectionDefinition,
+    source: &str,
+    incarnation: [u8; 16],
+    replicas_per_node: usize,
+) -> Result<Operation, Refused> {
     formats::require(map, APPLICATION_COMMANDS, "a restore")?;
     let name = description.spec.validate()?;
     let restore = Some(RestoreRecord { source: source.to_owned(), complete: false });
     let Some(existing) = map.collections.get(&name) else {
         // A capture that is taken must fail now, not after the data was copied.
-        transaction::create_described(map, description, incarnation, replicas_per_node)?;
+        transaction::create_defined(map, description, incarnation, replicas_per_node)?;
         return transaction::create(
             map,
-            &description.spec.clone().into(),
+            &CollectionDefinition { capture: Vec::new(), ..description.clone() },
             incarnation,
             replicas_per_node,
             restore,

@@ -5,13 +5,15 @@
 
 use crate::cluster::capture::{self, CaptureSpec};
 use crate::cluster::collection::CollectionUpdate;
-use crate::cluster::description::CollectionDescription;
+use crate::cluster::description::{CollectionDefinition, CollectionDescription};
 pub use crate::cluster::error::Refused;
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ReplicaId};
 
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
-use crate::cluster::program::{APPLICATION_COMMANDS, Program};
+use crate::cluster::program::{
+    Program, {APPLICATION_COMMANDS, MARKED_LOCKS},
+};
 use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, formats, layout};
 use crate::state::{Operation, Step};
@@ -77,12 +79,25 @@ pub fn create_described(
     incarnation: [u8; 16],
     replicas_per_node: usize,
 ) -> Result<Operation, Refused> {
-    create(map, description, incarnation, replicas_per_node, None)
+    create_defined(map, &description.clone().into(), incarnation, replicas_per_node)
+}
+
+/// Like [`create_described`], with all settings.
+///
+/// # Errors
+/// See [`create_described`].
+pub fn create_defined(
+    map: &ClusterMap,
+    definition: &CollectionDefinition,
+    incarnation: [u8; 16],
+    replicas_per_node: usize,
+) -> Result<Operation, Refused> {
+    create(map, definition, incarnation, replicas_per_node, None)
 }
 
 pub(super) fn create(
     map: &ClusterMap,
-    CollectionDescription { spec, capture }: &CollectionDescription,
+    CollectionDefinition { spec, capture, storage }: &CollectionDefinition,
     incarnation: [u8; 16],
     replicas_per_node: usize,
     restore: Option<RestoreRecord>,
@@ -92,6 +107,9 @@ pub(super) fn create(
         return Err(Refused::Exists(format!("collection {name}")));
     }
     all_read(map, spec)?;
+    if !storage.is_default() {
+        formats::require(map, MARKED_LOCKS, "storage: memory")?;
+    }
     let capture = claim_keys(map, &name, capture)?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let replicas = spec.replicas_on(map.nodes.len())?;
@@ -110,6 +128,7 @@ pub(super) fn create(
         rewound: false,
         origin: None,
         standby: None,
+        storage: *storage,
     };
     Ok(txn(
         vec![

@@ -91,7 +91,8 @@ impl Doctor {
         if from.log == LogBackend::MemoryLog {
             return Err(refused(MEMORY_LOG));
         }
-        let (replicas, _) = replica::list(&self.shards_dir())?;
+        let (mut replicas, _) = replica::list(&self.shards_dir())?;
+        replicas.retain(|replica| !Layers::is_kept_in_memory(&replica.dir));
         let mut moved = ReplicaMigration { from, to, replicas: replicas.len() as u64, largest_bytes: 0 };
         if from != to {
             self.refuse_unhealthy()?;

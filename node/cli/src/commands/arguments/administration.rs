@@ -17,7 +17,7 @@ pub enum Collection {
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the full description, in JSON or YAML; - reads stdin.
-        #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication", "capture", "index"])]
+        #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication", "storage", "capture", "index"])]
         file: Option<PathBuf>,
         /// Number of partitions. `odgm collection repartition` changes it later.
         #[arg(long)]
@@ -28,6 +28,9 @@ pub enum Collection {
         /// Replication kind: raft, mst, eventual or none.
         #[arg(long)]
         replication: Option<String>,
+        /// Where the objects are kept: disk or memory.
+        #[arg(long)]
+        storage: Option<String>,
         /// Store the puts and deletes on these existing zenoh keys, such as 'fleet/**'. May be repeated.
         #[arg(long, value_name = "KEYS")]
         capture: Vec<String>,

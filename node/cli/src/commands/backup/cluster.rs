@@ -8,7 +8,7 @@ use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
 use odgm_shard_client::{ClientError, Consistency, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use serde_json::Value;
 
 use crate::backup::{BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Source, blocking};
@@ -84,12 +84,12 @@ async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<V
     Ok(described)
 }
 
-fn parse(described: &Value) -> Result<(CollectionName, CollectionDescription), Failure> {
+fn parse(described: &Value) -> Result<(CollectionName, CollectionDefinition), Failure> {
     let malformed = |problem: String| ClientError::Malformed(format!("invalid description: {problem}"));
     let name = CollectionName::parse(described["name"].as_str().unwrap_or_default());
     let name = name.map_err(|error| malformed(error.to_string()))?;
     let settings =
-        description::settings::<CollectionDescription>(&name, None, described.to_string().as_bytes())?;
+        description::settings::<CollectionDefinition>(&name, None, described.to_string().as_bytes())?;
     let description = serde_json::from_slice(&settings).map_err(|error| malformed(error.to_string()))?;
     Ok((name, description))
 }

@@ -10,7 +10,6 @@ use odgm_node_daemon::stopped::{Holding, StoppedNode};
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::{CollectionName, Value};
 use odgm_shard_server::cluster::CollectionRecord;
-use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::state::Selection;
 use tokio_util::sync::CancellationToken;
 
@@ -110,10 +109,7 @@ fn inspect(
             revisions: holdings.iter().map(|holding| holding.revision).sum(),
             has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),
         };
-        header.add(
-            CollectionDescription { spec: collection.spec.clone(), capture: collection.capture.clone() },
-            source,
-        );
+        header.add(collection.definition(), source);
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));
     }

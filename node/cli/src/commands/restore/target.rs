@@ -6,7 +6,7 @@ use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Cause, Code, Plane, Refusal};
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_transport::session::Call;
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ pub(super) struct Target {
     pub(super) name: CollectionName,
     /// The name in the backup.
     pub(super) source: String,
-    pub(super) description: CollectionDescription,
+    pub(super) description: CollectionDefinition,
     /// Whether the user chose the number of partitions.
     has_chosen_partitions: bool,
     /// The id of the restore in the collection's record.
@@ -70,7 +70,7 @@ impl Target {
                 names.join(", ")
             )));
         }
-        let target = |original: &CollectionDescription| {
+        let target = |original: &CollectionDefinition| {
             let (source, mut description) = (original.spec.name.clone(), original.clone());
             if let Some(name) = arguments.name.as_ref().filter(|name| name.as_str() != source) {
                 // The original collection may still capture the same keys.
@@ -166,7 +166,9 @@ impl Target {
     pub(super) async fn open(&self, client: &GridClient) -> Result<(), Failure> {
         let mut update = json!(self.description);
         if let Some(fields) = update.as_object_mut() {
+            // A collection that existed keeps these.
             fields.remove("replicas");
+            fields.remove("storage");
         }
         self.administer(client, "restored", Some(&self.id), update).await?;
         self.await_partitions(client, false).await

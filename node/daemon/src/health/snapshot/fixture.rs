@@ -101,6 +101,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
         rewound: false,
         origin: None,
         standby: None,
+        storage: Default::default(),
         spec: serde_json::from_str(r#"{"name": "x", "partitions": 1}"#).unwrap(),
         incarnation: String::new(),
         shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],

@@ -177,7 +177,7 @@ impl MstRouter {
     }
 
     /// Returns whether a node is believed to be reachable.
-    pub(super) fn sees(&self, node: NodeId) -> bool {
+    pub(crate) fn sees(&self, node: NodeId) -> bool {
         self.links.me().0 == node.0 || self.links.peers().contains_key(&PeerId(node.0))
     }
 

@@ -1,0 +1,80 @@
+//! Collections with `storage: memory`, beside others on disk.
+
+use odgm_harness::{Cluster, Node, Setup};
+
+const KINDS: [&str; 4] = ["raft", "mst", "eventual", "none"];
+
+fn create(node: &Node, kind: &str) {
+    node.done(&[
+        "collection",
+        "create",
+        kind,
+        "--replication",
+        kind,
+        "--storage",
+        "memory",
+        "--partitions",
+        "1",
+    ]);
+    node.done(&["put", &format!("{kind}/robot"), "here"]);
+}
+
+#[test]
+fn a_restart_of_the_only_node_keeps_the_objects_of_raft_alone() {
+    let mut node = Node::start_with(None, &["storage.snapshot.backend=memory_snapshot"]);
+    KINDS.iter().for_each(|kind| create(&node, kind));
+    node.done(&["shard", "snapshot", "raft/0"]);
+    node.done(&["put", "raft/later", "there"]);
+    node.kill();
+    let replicas = node.data_dir().join("shards").read_dir().unwrap().flatten();
+    assert_eq!(replicas.filter(|replica| !replica.path().join("data").exists()).count(), KINDS.len());
+    let report = node.json(&["doctor", "--data", node.data_dir().to_str().unwrap()]);
+    assert_eq!(report["findings"], serde_json::json!([]));
+
+    node.restart();
+    assert_eq!([node.done(&["get", "raft/robot"]), node.done(&["get", "raft/later"])], ["here", "there"]);
+    for kind in &KINDS[1..] {
+        assert!(node.refused(&["get", &format!("{kind}/robot")]).contains("NOT_FOUND"), "{kind}");
+    }
+}
+
+#[test]
+fn a_rolling_restart_keeps_the_objects_of_replicated_kinds() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    KINDS[..3].iter().for_each(|kind| create(&cluster[0], kind));
+    for node in 0..3 {
+        assert_eq!(cluster[node].terminate(), Some(0));
+        cluster[node].restart();
+        for kind in &KINDS[..3] {
+            assert_eq!(cluster[node].done(&["get", &format!("{kind}/robot")]), "here");
+        }
+    }
+}
+
+#[test]
+fn a_full_collection_refuses_more_and_the_node_continues() {
+    let node = Node::start_with(None, &["storage.data.max_bytes=1MiB"]);
+    create(&node, "raft");
+    let value = "x".repeat(100_000);
+    (0..20).for_each(|number| drop(node.done(&["put", &format!("raft/{}", number % 5), &value])));
+    assert!(node.refused(&["put", "raft/5", &value]).contains("QUOTA"));
+    node.done(&["put", "default/5", &value]);
+}
+
+#[test]
+fn the_storage_is_described_and_restored_but_cannot_change() {
+    let node = Node::start();
+    create(&node, "mst");
+    let update = |body: &str| node.run_with(&["collection", "update", "mst", "--file", "-"], body);
+    assert!(update(&node.done(&["collection", "describe", "mst"])).status.success());
+    assert!(
+        String::from_utf8_lossy(&update("storage: disk").stderr).contains("storage is fixed at creation")
+    );
+    assert!(node.refused(&["collection", "create", "other", "--storage", "ram"]).contains("memory"));
+
+    let backup = node.dir().join("backup").display().to_string();
+    node.done(&["backup", &backup]);
+    node.done(&["restore", &backup, "--only", "mst", "--as", "copy"]);
+    assert_eq!(node.json(&["collection", "describe", "copy"])["storage"], "memory");
+    assert_eq!(node.done(&["get", "copy/robot"]), "here");
+}
