@@ -42,14 +42,21 @@ const CLOCKS_INTERVAL: Duration = Duration::from_millis(2);
 /// is unknown.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(200);
 
+/// Commit time from which the round trip limits a group more than the cost of its entries does.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(5);
+/// Size of an entry beyond which a larger one saves little.
+const LARGE_ENTRY_BYTES: u64 = 64 << 10;
+
 /// Decides when to propose the queued commands. A log entry costs about the same regardless of its size, so
 /// under load a few large entries are better than many small ones. A batch is proposed concurrently with
 /// others only once it has as many commands as are in flight (group commit, like PostgreSQL's
-/// commit_siblings). A single client never waits.
+/// commit_siblings), and only if it is large or the round trip is long. One or two clients never wait.
 #[derive(Debug, Default)]
 struct Pace {
     /// The recent number of concurrently in-flight commands.
     usual: usize,
+    /// The shortest of the recent commit times.
+    round_trip: Option<Duration>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -62,14 +69,22 @@ enum Decision {
 }
 
 impl Pace {
-    fn decide(&self, waiting: usize, in_flight: usize) -> Decision {
+    fn decide(&self, waiting: usize, in_flight: usize, is_large: impl FnOnce() -> bool) -> Decision {
         match (waiting, in_flight) {
             (0, _) => Decision::Wait,
             (_, 0) if waiting * 2 >= self.usual => Decision::Propose,
             (_, 0) => Decision::Linger,
-            _ if waiting >= in_flight => Decision::Propose,
+            _ if waiting < in_flight => Decision::Wait,
+            _ if self.usual <= 2 || self.round_trip >= Some(LONG_ROUND_TRIP) || is_large() => {
+                Decision::Propose
+            }
             _ => Decision::Wait,
         }
+    }
+
+    /// Records how long a batch took. Load delays many batches, and a long link delays all.
+    fn completed(&mut self, took: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(took, |known| took.min(known + LONG_ROUND_TRIP / 32)));
     }
 
     /// Records a proposed batch, given the number of commands now in flight.
@@ -78,7 +93,7 @@ impl Pace {
     }
 }
 
-type Done<R> = (Vec<Waiter>, Option<ClientWriteResult<Types<R>>>);
+type Done<R> = (Vec<Waiter>, Option<ClientWriteResult<Types<R>>>, Duration);
 
 /// An event of the proposer loop.
 enum Event<R: Runtime> {
@@ -106,7 +121,7 @@ pub(crate) async fn propose<R: Runtime>(
     let mut open = true;
     while open || !waiting.is_empty() || !batches.is_empty() {
         waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        let decision = match pace.decide(waiting.len(), in_flight) {
+        let decision = match pace.decide(waiting.len(), in_flight, || is_large(&waiting)) {
             _ if batches.len() >= options.batches_inflight => Decision::Wait,
             _ if !open && !waiting.is_empty() => Decision::Propose,
             decision => decision,
@@ -131,7 +146,10 @@ pub(crate) async fn propose<R: Runtime>(
                         Ok(()) => {
                             in_flight += waiters.len();
                             pace.proposed(in_flight);
-                            batches.push(Box::pin(async move { (waiters, result.await.ok()) }));
+                            let proposed = R::Instant::now();
+                            batches.push(Box::pin(async move {
+                                (waiters, result.await.ok(), proposed.elapsed())
+                            }));
                         }
                         Err(fatal) => fail(waiters, &Error::Unavailable(fatal.to_string())),
                     }
@@ -150,7 +168,10 @@ pub(crate) async fn propose<R: Runtime>(
             Event::Command(Some(pending)) => waiting.push_back(pending),
             Event::Command(None) => open = false,
             Event::Done(done) => {
-                in_flight -= done.as_ref().map_or(0, |(waiters, _)| waiters.len());
+                if let Some((waiters, _, took)) = &done {
+                    in_flight -= waiters.len();
+                    pace.completed(*took);
+                }
                 answer(done);
             }
             Event::Lingered => pace.usual = 0,
@@ -229,6 +250,14 @@ fn now<R: Runtime>(raft: &Raft<R>, clocks: &VoterClocks<R>) -> Time {
     }
 }
 
+fn is_large(waiting: &VecDeque<Pending>) -> bool {
+    let mut bytes = 0;
+    waiting.iter().any(|pending| {
+        bytes += pending.waiter.bytes();
+        bytes >= LARGE_ENTRY_BYTES
+    })
+}
+
 /// Dequeues as many commands as fit in one entry.
 fn gather(waiting: &mut VecDeque<Pending>, options: &RaftShardOptions) -> (Vec<Command>, Vec<Waiter>) {
     let mut bytes = 0;
@@ -248,7 +277,7 @@ fn gather(waiting: &mut VecDeque<Pending>, options: &RaftShardOptions) -> (Vec<C
 }
 
 fn answer<R: Runtime>(done: Option<Done<R>>) {
-    let Some((waiting, result)) = done else { return };
+    let Some((waiting, result, _)) = done else { return };
     match result {
         Some(Ok(response)) => {
             let outcomes = response.data.0;
@@ -322,7 +351,7 @@ mod tests {
     fn a_lone_client_never_waits() {
         let mut pace = Pace::default();
         for _ in 0..10 {
-            assert_eq!(pace.decide(1, 0), Decision::Propose);
+            assert_eq!(pace.decide(1, 0, || false), Decision::Propose);
             pace.proposed(1);
         }
     }
@@ -331,18 +360,29 @@ mod tests {
     fn two_clients_need_not_wait_for_each_other() {
         let mut pace = Pace::default();
         pace.proposed(1);
-        assert_eq!(pace.decide(1, 1), Decision::Propose);
+        assert_eq!(pace.decide(1, 1, || false), Decision::Propose);
     }
 
     #[test]
     fn requests_answered_together_are_batched_again() {
         let mut pace = Pace::default();
         pace.proposed(16);
-        assert_eq!(pace.decide(1, 0), Decision::Linger);
-        assert_eq!(pace.decide(8, 0), Decision::Propose);
-        assert_eq!(pace.decide(7, 8), Decision::Wait);
-        assert_eq!(pace.decide(8, 8), Decision::Propose);
-        assert_eq!(pace.decide(0, 0), Decision::Wait);
+        assert_eq!(pace.decide(1, 0, || false), Decision::Linger);
+        assert_eq!(pace.decide(8, 0, || false), Decision::Propose);
+        assert_eq!(pace.decide(7, 8, || true), Decision::Wait);
+        assert_eq!(pace.decide(8, 8, || true), Decision::Propose);
+        assert_eq!(pace.decide(0, 0, || false), Decision::Wait);
+    }
+
+    #[test]
+    fn small_entries_overlap_only_while_the_round_trip_is_long() {
+        let mut pace = Pace::default();
+        pace.proposed(16);
+        pace.completed(Duration::from_millis(1));
+        pace.completed(Duration::from_millis(50));
+        assert_eq!(pace.decide(8, 8, || false), Decision::Wait);
+        (0..32).for_each(|_| pace.completed(Duration::from_millis(50)));
+        assert_eq!(pace.decide(8, 8, || false), Decision::Propose);
     }
 
     #[test]
@@ -352,6 +392,6 @@ mod tests {
         for _ in 0..10 {
             pace.proposed(1);
         }
-        assert_eq!(pace.decide(1, 0), Decision::Propose);
+        assert_eq!(pace.decide(1, 0, || false), Decision::Propose);
     }
 }
