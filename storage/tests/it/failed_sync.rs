@@ -12,7 +12,7 @@ use odgm_storage::data::suite::rows;
 use odgm_storage::data::{
     ApplicationDataStorage, DataStoreOptions, Durability, FjallData, FjallEngine, Keyspace, WriteBatch,
 };
-use odgm_storage::disk::RealDisk;
+use odgm_storage::disk::{Disk, RealDisk};
 use odgm_storage::log::suite::entry;
 use odgm_storage::log::{
     AppendLog, AppendLogOptions, AppendOnlyLogStorage, FjallLog, FjallLogOptions, GroupId, LogEntry,
@@ -185,7 +185,15 @@ fn append_log_persists_entries_cached_after_a_failed_sync_on_open() {
     // With this policy, writes go through the page cache.
     let options =
         AppendLogOptions { segment_bytes: 8 << 20, sync: SyncPolicy::None, ..AppendLogOptions::default() };
-    log_after_a_failed_sync(|path| AppendLog::open(Arc::new(RealDisk), path, options.clone()).unwrap());
+    log_after_a_failed_sync(|path| {
+        // The files of a log that has grown, so that the entry that fails needs no new segment.
+        if std::fs::create_dir(path).is_ok() {
+            (0..3).for_each(|number| {
+                RealDisk.allocate(&path.join(format!("{number}.spare")), 8 << 20).unwrap()
+            });
+        }
+        AppendLog::open(Arc::new(RealDisk), path, options.clone()).unwrap()
+    });
 }
 
 #[test]

@@ -105,7 +105,9 @@ impl Database {
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees::new(path, keyspaces, db);
         let merged = trees.clone();
-        let merges = Arc::new(shared.merges.add(move || merged.merge_all()));
+        // Only a database without its own workers drops the tables of its history instead.
+        let history_runs = if workers == 0 { MERGE_TABLES } else { 0 };
+        let merges = Arc::new(shared.merges.add(move || merged.merge_all(history_runs)));
         let small = match purpose {
             Purpose::ServeSmall(bytes) => {
                 // The previous process may have exited before a merge.

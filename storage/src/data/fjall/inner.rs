@@ -129,6 +129,7 @@ impl Inner {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.written_rows.fetch_add(rows as u64, Ordering::Relaxed);
         self.engine.buffers.written(bytes);
+        self.engine.buffers.buffered(&generation);
         Ok(())
     }
 }

@@ -39,6 +39,8 @@ const IDLE_REPLAY_BYTES: u64 = 1 << 20;
 const BACKLOG_RUNS: usize = 20;
 /// Bytes written after which the thread measures again.
 const STEP_BYTES: u64 = 1 << 20;
+/// Interval at which a stalled writer checks its buffer.
+const STALL_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum time for which one write is stalled.
 const STALL_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -105,6 +107,15 @@ impl WriteBuffers {
         }
         if pending > self.stall_bytes() {
             self.stall();
+        }
+    }
+
+    /// Stalls the writer of a buffer that cannot be flushed in time, before it uses up the budget of the others.
+    pub(super) fn buffered(&self, generation: &Generation) {
+        let deadline = LazyCell::new(|| Instant::now() + STALL_DEADLINE);
+        while generation.state().active.bytes > self.flush_bytes() / 2 && Instant::now() < *deadline {
+            self.inbox.poll();
+            std::thread::park_timeout(STALL_PAUSE);
         }
     }
 

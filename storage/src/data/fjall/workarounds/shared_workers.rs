@@ -4,7 +4,7 @@
 //! These workers flush and merge instead. Only a fjall worker can start a new journal (`worker_tick` in
 //! `worker_pool.rs`), so a database whose journal has grown is reopened with fjall workers (`renew`).
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -30,7 +30,6 @@ pub(crate) struct SharedWorkers {
 
 /// A job of one database. Dropping it waits for any work in progress on it.
 pub(crate) struct Member {
-    queue: Sender<Arc<Job>>,
     job: Arc<Job>,
 }
 
@@ -39,7 +38,9 @@ type Work = Box<dyn Fn() -> Result<()> + Send>;
 struct Job {
     /// Locked while a worker runs the job; `None` once the database is closed.
     work: Mutex<Option<Work>>,
-    queued: AtomicBool,
+    /// The requests that no finished run has covered. Only the first one queues the job.
+    requests: AtomicUsize,
+    queue: Sender<Arc<Job>>,
     failure: OnceLock<Error>,
 }
 
@@ -58,17 +59,21 @@ impl SharedWorkers {
     pub(crate) fn add(&self, work: impl Fn() -> Result<()> + Send + 'static) -> Member {
         let job = Job {
             work: Mutex::new(Some(Box::new(work))),
-            queued: AtomicBool::new(false),
+            requests: AtomicUsize::new(0),
+            queue: self.queue.clone(),
             failure: OnceLock::new(),
         };
-        Member { queue: self.queue.clone(), job: Arc::new(job) }
+        Member { job: Arc::new(job) }
     }
 }
 
 impl Member {
-    /// Schedules the job, unless it is already waiting.
+    /// Schedules the job, unless it is already waiting. A running job is queued again when it ends, so that it never
+    /// occupies a second worker.
     pub(crate) fn wake(&self) {
-        if !self.job.queued.swap(true, Ordering::SeqCst) && self.queue.send(self.job.clone()).is_err() {
+        if self.job.requests.fetch_add(1, Ordering::SeqCst) == 0
+            && self.job.queue.send(self.job.clone()).is_err()
+        {
             let _ = self.job.failure.set(Error::Engine("the shared workers have exited".to_owned()));
         }
     }
@@ -90,11 +95,14 @@ fn work(jobs: &Mutex<Receiver<Arc<Job>>>) {
     let next = || jobs.lock().unpoisoned().recv().ok();
     while let Some(job) = next() {
         let work = job.work.lock().unpoisoned();
-        job.queued.store(false, Ordering::SeqCst);
+        let covered = job.requests.load(Ordering::SeqCst);
         let Some(work) = work.as_ref().filter(|_| job.failure.get().is_none()) else { continue };
         if let Err(error) = work() {
             tracing::error!(%error, "a flush or merge failed; the shard rejects all further writes");
             let _ = job.failure.set(error);
+        } else if job.requests.fetch_sub(covered, Ordering::SeqCst) > covered {
+            // This worker holds the receiver.
+            let _ = job.queue.send(job.clone());
         }
     }
 }
@@ -116,10 +124,10 @@ mod tests {
             (0..tables).for_each(|_| fixture::put_table(&trees, "key"));
             let next_version = keyspace.path().join(format!("v{}", keyspace.tree.current_version().id() + 1));
             std::os::unix::fs::symlink("/dev/full", &next_version).unwrap();
-            trees.merge_all().unwrap();
+            trees.merge_all(0).unwrap();
             assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (tables, true));
             std::fs::remove_file(next_version).unwrap();
-            trees.merge_all().unwrap();
+            trees.merge_all(0).unwrap();
             assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (0, true));
         }
         drop(trees);
@@ -132,7 +140,7 @@ mod tests {
         let trees = fixture::open(dir.path());
         let add_table = || {
             fixture::put_table(&trees, "key");
-            trees.merge_all().unwrap();
+            trees.merge_all(0).unwrap();
             trees.keyspaces[0].l0_table_count()
         };
         assert_eq!(add_table(), 0, "the first table moves to the last level");

@@ -66,11 +66,11 @@ impl Trees {
         }
     }
 
-    /// Merges the tables of all keyspaces. Those of the history are merged only if several of them overlap.
-    pub(crate) fn merge_all(&self) -> Result<()> {
+    /// Merges the tables of all keyspaces. Those of the history are merged only from `history_runs` runs on.
+    pub(crate) fn merge_all(&self, history_runs: usize) -> Result<()> {
         let merged =
             Keyspace::ALL.into_iter().zip(&self.keyspaces).try_for_each(|(name, keyspace)| match name {
-                Keyspace::History if keyspace.tree.l0_run_count() < MERGE_TABLES => Ok(()),
+                Keyspace::History if keyspace.tree.l0_run_count() < history_runs => Ok(()),
                 Keyspace::History => {
                     let _history = self.history.lock().unpoisoned();
                     self.merge(keyspace)

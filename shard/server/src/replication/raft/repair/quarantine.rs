@@ -48,7 +48,9 @@ impl Quarantine {
         self.active.store(true, Ordering::Release);
         let mut batch = WriteBatch::default();
         batch.put(Keyspace::Meta, QUARANTINED, Bytes::new());
-        Ok(data.write(batch, Durability::Now)?)
+        data.write(batch, Durability::Later)?;
+        // Unlike a synced write, a flush that lacks disk space does not fail the store.
+        Ok(data.flush()?)
     }
 
     pub(crate) fn is_active(&self) -> bool {
