@@ -156,12 +156,19 @@ pub fn parse_with_partitions(
     }
 }
 
-/// Encodes the payload of a reply. `None` stands for a request that ended without a reply.
+/// Encodes the payload of a reply. `None` stands for a request that ended without a reply. If the results
+/// of other partitions have other clock ids, the reply lists one for each result.
 pub fn encode_results(clock: [u8; 16], results: &[Option<Reply>]) -> Bytes {
     let values: usize = results.iter().flatten().flatten().map(Sample::size).sum();
     let mut bytes = BytesMut::with_capacity(values + OVERHEAD_BYTES * results.len());
     bytes.put_u8(FORMAT);
-    put_sequence(&mut bytes, &clock);
+    let clocks = results
+        .iter()
+        .map(|result| result.iter().flatten().find_map(|it| it.timestamp).map_or(clock, |it| it.clock));
+    match clocks.clone().all(|own| own == clock) {
+        true => put_sequence(&mut bytes, &clock),
+        false => put_sequence(&mut bytes, Vec::from_iter(clocks).as_flattened()),
+    }
     put_length(&mut bytes, results.len());
     for result in results {
         let (status, time, encoding, payload, attachment) = match result {
@@ -184,9 +191,10 @@ pub fn decode_results(reply: &Sample) -> Option<Vec<Option<Reply>>> {
     let payload = reply.payload.as_ref()?;
     let mut rest = Rest::of(payload);
     take_format(&mut rest)?;
-    let clock = rest.take_sequence()?.try_into().ok()?;
+    let (clocks, []) = rest.take_sequence()?.as_chunks() else { return None };
     let count = rest.take_length().filter(|count| *count <= MAX_REQUESTS)?;
-    let result = |_| {
+    let result = |index| {
+        let clock = *clocks.get(if clocks.len() == 1 { 0 } else { index })?;
         let (status, time) = (rest.take(1)?[0], rest.take_u64()?);
         let Body { payload, encoding, attachment } = take_body(payload, &mut rest)?;
         let (payload, timestamp) = (payload.unwrap_or_default(), Some(Timestamp { time, clock }));

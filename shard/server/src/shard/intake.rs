@@ -203,13 +203,20 @@ impl Intake {
             Incoming::Query(Plane::Command, query) if batch::is_batch(&query.parameters) => {
                 let (shard, payload) =
                     ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
-                let parsed =
-                    contain(|| batch::parse(shard, Plane::Command, &query.key, &query.parameters, &payload));
-                parsed
-                    .flatten()
-                    .iter()
-                    .flat_map(|batch| &batch.requests)
-                    .all(|(_, parameters, _)| has_rid(parameters))
+                let parsed = contain(|| {
+                    batch::parse_with_partitions(
+                        shard,
+                        Plane::Command,
+                        &query.key,
+                        &query.parameters,
+                        &payload,
+                    )
+                });
+                // The other node may have run the requests for its other partitions, which this one would refuse.
+                parsed.flatten().iter().all(|(batch, owners)| {
+                    owners.iter().all(|owner| *owner == shard.1.partition)
+                        && batch.requests.iter().all(|(_, parameters, _)| has_rid(parameters))
+                })
             }
             Incoming::Query(Plane::Command, query) => has_rid(&query.parameters),
             Incoming::Query(..) | Incoming::Cache(_) | Incoming::Flush(_) => true,
