@@ -28,7 +28,6 @@ use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
-use crate::config::Storage;
 use crate::membership::upgrade;
 use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
@@ -104,8 +103,6 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
         let not_released = host.member.shards.not_released().get(&shard.group).copied();
         let not_released = not_released.map(|replica| ReplicaRecord { replica, node: host.member.node });
         if let Some(record) = not_released.or(here) {
-            let is_volatile =
-                collection.storage == Storage::Memory && collection.spec.replication != Replication::Raft;
             let wanting = WantedReplica {
                 collection: name.clone(),
                 partition,
@@ -117,7 +114,9 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 settings: host.member.shards.settings(&collection.spec),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
-                    is_rewound: collection.rewound || collection.restore.is_some() || is_volatile,
+                    is_rewound: collection.rewound
+                        || collection.restore.is_some()
+                        || collection.is_volatile(),
                     role: collection.role(),
                     mode,
                     inherited: inherited[name].clone(),

@@ -56,4 +56,7 @@ pub struct Identity {
     /// How often the collection was promoted.
     #[serde(default)]
     pub promotions: u64,
+    /// Whether its replicas lose their objects when they stop.
+    #[serde(default)]
+    pub volatile: bool,
 }

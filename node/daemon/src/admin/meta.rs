@@ -112,6 +112,9 @@ fn sample(
     let mut description = describe(member, map, name, collection);
     description.as_object_mut()?.extend(node.as_object()?.clone());
     description["formats"] = common_formats(map).into();
+    if collection.is_volatile() {
+        description["volatile"] = true.into();
+    }
     if !collection.capture.is_empty() {
         description["capture"] = json!(collection.capture);
     }

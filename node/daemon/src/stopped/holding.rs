@@ -69,8 +69,7 @@ impl StoppedNode {
             .contents
             .copy(odgm_storage::log::GroupId(group.0), replica.0)
             .map_err(odgm_shard_server::Error::from);
-        let examined = copied
-            .and_then(|copy| Ok((self.examine(&copy, collection.spec.replication, (group, replica))?, copy)));
+        let examined = copied.and_then(|copy| Ok((self.examine(&copy, collection, (group, replica))?, copy)));
         let (holding, copy) = match examined {
             Err(odgm_shard_server::Error::Storage(error @ (Corrupt { .. } | Refused { .. }))) => {
                 return Ok(Holding::missing(format!("the replica is damaged: {error}")));
@@ -87,13 +86,13 @@ impl StoppedNode {
     fn examine(
         &self,
         copy: &StoppedReplica,
-        replication: Replication,
+        collection: &CollectionRecord,
         (group, replica): (GroupId, ReplicaId),
     ) -> odgm_shard_server::Result<Holding> {
         let mut problem =
             self.restore.is_rebuilding(group).then(|| "the replica was being rebuilt".to_owned());
         let mut updated_unix_ms = None;
-        if replication == Replication::Raft {
+        if collection.spec.replication == Replication::Raft {
             let replayed = replay(copy)?;
             let damage = replayed.log_damage.map(|damage| format!("the log is damaged: {damage}"));
             if replayed.voters.is_empty() {
@@ -108,7 +107,7 @@ impl StoppedNode {
             problem = damage.or(problem);
             updated_unix_ms =
                 Some(odgm_shard_server::ntp::unix_ms(replayed.table.log_time())).filter(|time| *time > 0);
-        } else if !copy.has_stored_data() {
+        } else if !copy.has_stored_data() && !collection.is_volatile() {
             return Ok(Holding::missing("the node stored no data for it on disk"));
         }
         let view = ObjectView::new(copy.data().view());

@@ -20,6 +20,7 @@ use crate::cluster::CollectionSpec;
 use crate::cluster::capture::CaptureSpec;
 use crate::cluster::description::{CollectionDefinition, Storage};
 use crate::cluster::program::Program;
+use crate::cluster::replication::Replication;
 use crate::state::{Check, CheckKind, Operation, Step};
 
 /// A record with the revision it was read at.
@@ -172,6 +173,11 @@ pub struct RestoreRecord {
 }
 
 impl CollectionRecord {
+    /// Returns whether its replicas lose their objects when they stop.
+    pub fn is_volatile(&self) -> bool {
+        self.storage == Storage::Memory && self.spec.replication != Replication::Raft
+    }
+
     /// Returns the settings from which the collection can be created again.
     pub fn definition(&self) -> CollectionDefinition {
         CollectionDefinition { spec: self.spec.clone(), capture: self.capture.clone(), storage: self.storage }

@@ -111,6 +111,12 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
              `odgm collection demote {name}` in its cluster"
         ));
     }
+    if target.identity.volatile {
+        return refuse(format!(
+            "collection {name} is kept only in memory, so a restart could empty it without the mirror noticing. \
+             Use a target on disk, or one with replication raft"
+        ));
+    }
     // The record is read second, because another mirror stores its record before its first key.
     let is_target_empty = target.is_empty().await?;
     if !exists(client, positions).await? {
