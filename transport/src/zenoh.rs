@@ -422,7 +422,7 @@ impl Session for ZenohSession {
     }
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
-        presence::watch(&self.session, &wire::carried(key)?, handler)
+        presence::watch(&self.session, Arc::downgrade(&self.links), &wire::carried(key)?, handler)
     }
 
     fn has_login(&self) -> bool {

@@ -9,7 +9,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
@@ -18,6 +18,7 @@ use zenoh::key_expr::OwnedKeyExpr;
 use zenoh::pubsub::Subscriber;
 use zenoh::sample::SampleKind;
 
+use super::links::TransportGuard;
 use crate::session::{Declaration, LivenessHandler};
 use crate::unpoisoned::Unpoisoned;
 use crate::zenoh::error::session_error;
@@ -34,6 +35,7 @@ const POLLS_ALONE: u32 = 10;
 /// confirm.
 pub(crate) fn watch(
     session: &zenoh::Session,
+    links: Weak<TransportGuard>,
     key: &KeyExpr<'static>,
     handler: LivenessHandler,
 ) -> Result<Box<dyn Declaration>> {
@@ -49,7 +51,7 @@ pub(crate) fn watch(
         })
         .wait()
         .map_err(session_error)?;
-    let looking = runtime.spawn(poll(session.clone(), key.clone(), reporter));
+    let looking = runtime.spawn(poll(session.clone(), links, key.clone(), reporter));
     Ok(Box::new(Watching { _subscriber: subscriber, _looking: AbortOnDropHandle::new(looking) }))
 }
 
@@ -66,11 +68,15 @@ impl fmt::Debug for Watching {
 
 impl Declaration for Watching {}
 
-async fn poll(session: zenoh::Session, key: KeyExpr<'static>, reporter: Arc<Reporter>) {
+async fn poll(
+    session: zenoh::Session,
+    links: Weak<TransportGuard>,
+    key: KeyExpr<'static>,
+    reporter: Arc<Reporter>,
+) {
     let mut alone = 0;
     loop {
-        let info = session.info();
-        let is_alone = info.transports().await.next().is_none();
+        let is_alone = links.upgrade().is_none_or(|links| links.transports().is_empty());
         alone = if is_alone { POLLS_ALONE.min(alone + 1) } else { 0 };
         if alone < POLLS_ALONE
             && let Some(found) = ask(&session, &key).await
