@@ -1,8 +1,8 @@
 //! Gathers concurrent requests for one node into batches.
 //!
 //! A request is sent at once, as an ordinary query, unless several are already in flight for its node. Further
-//! requests wait until they are as many as those in flight, and are then sent together. The callers drive their batch
-//! themselves, so there is no background task, and a batch is abandoned with its last caller.
+//! requests wait for those, but only briefly in case the link is long, and are then sent together. The callers drive
+//! their batch themselves, so there is no background task, and a batch is abandoned with its last caller.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 
 /// Maximum time for which a request waits for others.
 const MAX_DELAY: Duration = Duration::from_millis(10);
+/// Number of requests that may be in flight without delaying the next batch.
+const LONE_REQUESTS: usize = 2;
 /// Number of requests and of bytes at which a batch is sent.
 const BATCH_REQUESTS: usize = 256;
 const BATCH_BYTES: usize = 256 << 10;
@@ -114,7 +116,9 @@ impl Batcher {
         let joined = state.open.take().and_then(|open| Some((open.sending.as_ref()?.upgrade()?, open)));
         let (sending, mut open) = match joined {
             Some(joined) => joined,
-            None if state.in_flight <= 1 || state.suspended_until.is_some_and(|end| Instant::now() < end) => {
+            None if state.in_flight < LONE_REQUESTS
+                || state.suspended_until.is_some_and(|end| Instant::now() < end) =>
+            {
                 state.in_flight += 1;
                 return Turn::Alone(InFlight { lane: lane.clone(), requests: 1 });
             }
@@ -181,7 +185,9 @@ impl Lane {
 
 impl LaneState {
     fn send_if_due(&self) {
-        if let Some(open) = self.open.as_ref().filter(|open| open.requests >= self.in_flight) {
+        if let Some(open) =
+            self.open.as_ref().filter(|open| open.requests.min(LONE_REQUESTS) >= self.in_flight)
+        {
             open.gathered.is_due.notify_one();
         }
     }
