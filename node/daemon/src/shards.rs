@@ -117,6 +117,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                     is_rewound: collection.rewound
                         || collection.restore.is_some()
                         || collection.is_volatile(),
+                    is_volatile: collection.is_volatile(),
                     role: collection.role(),
                     mode,
                     inherited: inherited[name].clone(),

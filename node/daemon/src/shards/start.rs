@@ -67,10 +67,7 @@ pub(super) async fn start(
     let assigned = Assigned { group, replica: wanted.record.replica, kind: wanted.replication };
     let placement = wanted.shard.replicas.clone();
     // Such a replica starts empty, whatever became of its directory.
-    if wanted.storage == Storage::Memory
-        && wanted.replication != Replication::Raft
-        && host.volume.is_restored(group)
-    {
+    if wanted.limits.is_volatile && host.volume.is_restored(group) {
         host.volume.set_rejoined(group);
     }
     let is_restored =
@@ -109,6 +106,9 @@ pub(super) async fn start(
     let factory = changed.as_ref().unwrap_or(&host.factory);
     let opening = odgm_shard_server::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
     let replica = opening.await.context("starting the replica")?;
+    if let Some(mst) = replica.mst.as_ref().filter(|_| wanted.limits.is_volatile) {
+        mst.set_volatile();
+    }
     if host.member.now() - began >= SLOW_START {
         let (opening_files, applying_log) = (opened - began, host.member.now() - opened);
         tracing::warn!(%group, ?opening_files, ?applying_log, pressure = pressure(), "a replica was slow to start");

@@ -110,6 +110,24 @@ async fn a_node_with_a_full_disk_serves_reads_and_deletes_and_then_accepts_write
     assert!(nodes[0].ended().is_none());
 }
 
+#[test]
+fn a_collection_that_is_only_in_memory_needs_no_disk_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 64) else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let collections = "collections=[{name: default, partitions: 1}, {name: poses, partitions: 1, replication: eventual, storage: memory}]";
+    let node = odgm_harness::Node::start_with(
+        None,
+        &[collections, &format!("node.data_dir={}", disk.data().display())],
+    );
+    std::fs::write(disk.data().join("filler"), vec![1; 44 << 20]).unwrap();
+    odgm_harness::until("the disk is nearly full", || {
+        node.log().contains("accepting only deletes") || node.log().contains("the disk is full")
+    });
+    node.done(&["put", "poses/robot", "here"]);
+}
+
 /// Starts three nodes with one partition of this kind and writes `count` objects, more than the third node's
 /// disk can hold.
 async fn overfilled(replication: &str, disk: &SmallDisk, count: usize) -> (Cluster, GridClient) {

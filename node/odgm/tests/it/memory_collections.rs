@@ -30,6 +30,12 @@ fn a_restart_of_the_only_node_keeps_the_objects_of_raft_alone() {
     assert_eq!(replicas.filter(|replica| !replica.path().join("data").exists()).count(), KINDS.len());
     let report = node.json(&["doctor", "--data", node.data_dir().to_str().unwrap()]);
     assert_eq!(report["findings"], serde_json::json!([]));
+    node.done(&[
+        "backup",
+        node.dir().join("backup").to_str().unwrap(),
+        "--data",
+        node.data_dir().to_str().unwrap(),
+    ]);
 
     node.restart();
     assert_eq!([node.done(&["get", "raft/robot"]), node.done(&["get", "raft/later"])], ["here", "there"]);
@@ -77,4 +83,13 @@ fn the_storage_is_described_and_restored_but_cannot_change() {
     node.done(&["restore", &backup, "--only", "mst", "--as", "copy"]);
     assert_eq!(node.json(&["collection", "describe", "copy"])["storage"], "memory");
     assert_eq!(node.done(&["get", "copy/robot"]), "here");
+}
+
+#[test]
+fn a_mirror_refuses_a_target_that_a_restart_would_empty() {
+    let (source, target) = (Node::start(), Node::start());
+    create(&source, "none");
+    create(&target, "none");
+    let refused = source.run(&["mirror", "none", "--to", target.endpoint(), "--once"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("kept only in memory"), "{refused:?}");
 }

@@ -40,6 +40,8 @@ pub struct Limits {
     pub is_restoring: bool,
     /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
     pub is_rewound: bool,
+    /// Whether the shard writes nothing to disk, and so needs no free space.
+    pub is_volatile: bool,
     /// Who may write.
     pub role: CollectionRole,
     /// The mode that the collection's record prescribes. It decides whether the shard declares its keys and
@@ -58,6 +60,7 @@ impl Default for Limits {
             list_timeout: Duration::from_secs(60),
             is_restoring: false,
             is_rewound: false,
+            is_volatile: false,
             role: CollectionRole::Open,
             mode: Mode::Open,
             inherited: Arc::default(),

@@ -98,7 +98,7 @@ impl<R: Runtime> RequestHandler<R> {
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
     /// space.
     pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
-        if !command.operation.may_add() {
+        if !command.operation.may_add() || self.limits.borrow().is_volatile {
             return Ok(());
         }
         let reason = self.adds_refused.lock().unpoisoned().clone();

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::{BackupWriter, Header, NewBackup, Section, Source};
 use crate::commands::progress::{self, Unit};
-use crate::output::Failure;
+use crate::output::{self, Failure};
 
 const WRITE_FAILED: &str = "failed to write the backup";
 /// How long an interrupted copy may take to remove its temporary directory. It may be blocked on a pipe.
@@ -109,6 +109,12 @@ fn inspect(
             revisions: holdings.iter().map(|holding| holding.revision).sum(),
             has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),
         };
+        if collection.is_volatile() {
+            output::say(&format!(
+                "warning: collection {} was only in memory, and is empty in the backup",
+                collection.spec.name
+            ));
+        }
         header.add(collection.definition(), source);
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));

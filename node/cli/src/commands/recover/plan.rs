@@ -76,6 +76,9 @@ impl Plan {
         output::table(&header, self.collections.iter().map(Collection::row).collect(), "no collections")?;
         output::line("")?;
         for collection in &self.collections {
+            if collection.record.is_volatile() {
+                output::line(format!("{} starts EMPTY: it was only in memory", collection.name()))?;
+            }
             for (partition, holding) in collection.partitions.iter().enumerate() {
                 let Some(problem) = &holding.problem else { continue };
                 let effect = if holding.replica.is_some() { "continues as it is" } else { "starts EMPTY" };

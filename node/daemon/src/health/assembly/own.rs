@@ -45,12 +45,13 @@ pub(crate) fn replica(running: &RunningReplica) -> ReplicaState {
     let followers = members.filter_map(|((replica, node), votes)| -> Option<(NodeId, u64, bool)> {
         Some((*node, progress.iter().find(|other| other.replica == *replica)?.lag, votes))
     });
+    let is_volatile = running.limits.borrow().is_volatile;
     ReplicaState {
         group: running.group,
         is_serving: status.role == Role::Serving,
         objects: usage.objects,
         bytes: usage.bytes,
-        disk_bytes: running.data.size_bytes(),
+        disk_bytes: if is_volatile { 0 } else { running.data.size_bytes() },
         followers: followers.collect(),
     }
 }

@@ -57,6 +57,8 @@ pub(super) struct MstContext {
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
     /// Set when entries were sent to other replicas, or inherited from one, since the last check.
     pub(super) has_sent: AtomicBool,
+    /// Whether the data is in memory, and so needs no disk space.
+    pub(super) is_volatile: AtomicBool,
     pub(super) wake: Notify,
     /// Set when the placement has changed and the table has not been notified yet.
     pub(super) placement_changed: AtomicBool,
@@ -86,7 +88,8 @@ impl MstContext {
 
     /// Tells the table whether there is enough free disk space for the values in a peer's message.
     pub(super) fn check_free_space(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
-        let has_space = self.router.room().take(message.len() as u64);
+        let has_space =
+            self.is_volatile.load(Ordering::Relaxed) || self.router.room().take(message.len() as u64);
         table.set_has_space(has_space);
         if !has_space {
             self.pending_exchanges.lock().unpoisoned().insert(sender);

@@ -111,6 +111,7 @@ impl<R: Runtime> MstShard<R> {
             moves_deadlines: AtomicBool::new(false),
             status: status_sender,
             pending_exchanges: Mutex::default(),
+            is_volatile: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
             wake: Notify::new(),
             placement_changed: AtomicBool::new(false),
@@ -155,6 +156,11 @@ impl<R: Runtime> MstShard<R> {
     /// Re-evaluates whether this replica serves, without waiting for an exchange to finish.
     pub fn update_role(&self) {
         self.context.update_role();
+    }
+
+    /// Declares that the data is in memory, so that the replica accepts values while the disk is full.
+    pub fn set_volatile(&self) {
+        self.context.is_volatile.store(true, Ordering::Relaxed);
     }
 
     /// Sets how long tombstones are kept. Has no effect on a replica that keeps them until all peers have

@@ -92,6 +92,8 @@ async fn an_invalid_batch_is_refused_and_changes_nothing() {
         ("0/arm-1?op=batch", batch(&[valid, ("arm-1/speed", "op=put", "x")]), "FORBIDDEN"),
         ("0/arm-$*/**?op=batch", batch(&[valid, ("arm-$*", "op=put", "x")]), "INVALID_KEY"),
         ("*?op=batch", batch(&[valid]), "INVALID_KEY"),
+        ("0/arm-$*/**?op=batch;scope=node", batch(&[valid, ("leg-1", "op=put", "x")]), "FORBIDDEN"),
+        ("0?op=batch;scope=all", batch(&[valid]), "INVALID_PARAMETER"),
         ("0?op=batch;rid=1", batch(&[valid]), "INVALID_PARAMETER"),
         ("0?op=batch", batch(&[]), "INVALID_PARAMETER"),
         ("0?op=batch", batch(&[valid; 1025]), "TOO_LARGE"),
