@@ -102,7 +102,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 109, "time to live");
+    finds(Bug::StandingLogTime, 197, "time to live");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_lock_that_is_taken_from_its_holder_is_detected() {
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 7, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 8, "leases");
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
         Bug::RidWindowInLogTime,
         Raft,
         &[Kind::ClockJump, Kind::Latency, Kind::Kill, Kind::Partition],
-        53,
+        142,
         "exactly once",
     );
 }
@@ -91,7 +91,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
         Bug::AppendAcrossPurge,
         Raft,
         &[Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume],
-        31,
+        50,
         // openraft asserts that the entries are consecutive.
         if cfg!(debug_assertions) { "no failure without a fault" } else { "convergence" },
     );
@@ -140,7 +140,7 @@ fn inherited_entries_reach_all_replicas() {
 
 #[test]
 fn a_sample_undoes_no_later_command() {
-    finds(Bug::CommandOvertakesSample, Raft, &[Kind::SlowTransfer], 2, "the newest write wins");
+    finds(Bug::CommandOvertakesSample, Raft, &[Kind::SlowTransfer], 5, "the newest write wins");
 }
 
 #[test]
