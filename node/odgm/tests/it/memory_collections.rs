@@ -84,12 +84,3 @@ fn the_storage_is_described_and_restored_but_cannot_change() {
     assert_eq!(node.json(&["collection", "describe", "copy"])["storage"], "memory");
     assert_eq!(node.done(&["get", "copy/robot"]), "here");
 }
-
-#[test]
-fn a_mirror_refuses_a_target_that_a_restart_would_empty() {
-    let (source, target) = (Node::start(), Node::start());
-    create(&source, "none");
-    create(&target, "none");
-    let refused = source.run(&["mirror", "none", "--to", target.endpoint(), "--once"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("kept only in memory"), "{refused:?}");
-}

@@ -121,3 +121,12 @@ async fn a_standby_is_promoted_and_fails_back() {
         ["main", "main again"]
     );
 }
+
+#[test]
+fn a_target_that_a_restart_would_empty_is_refused() {
+    let source = Node::start();
+    let target =
+        Node::start_with(None, &["collections=[{name: default, replication: none, storage: memory}]"]);
+    let refused = Site::new(source.endpoint(), target.endpoint()).refused(&["default"]);
+    assert!(refused.contains("kept only in memory"), "{refused}");
+}
