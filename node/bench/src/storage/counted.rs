@@ -12,9 +12,15 @@ use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 #[derive(Debug, Default)]
 pub(super) struct CountedDisk {
     written: Arc<AtomicU64>,
+    used: Arc<AtomicU64>,
 }
 
 impl CountedDisk {
+    /// Returns the bytes written, without the blocks of zeroes at the end of each write.
+    pub(super) fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
     /// Bytes written so far.
     pub(super) fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
@@ -24,7 +30,7 @@ impl CountedDisk {
 impl Disk for CountedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> Result<Arc<dyn DiskFile>> {
         let file = RealDisk.open(path, mode)?;
-        Ok(Arc::new(CountedFile { file, written: Arc::clone(&self.written) }))
+        Ok(Arc::new(CountedFile { file, written: Arc::clone(&self.written), used: Arc::clone(&self.used) }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
@@ -51,6 +57,10 @@ impl Disk for CountedDisk {
         RealDisk.lock(path)
     }
 
+    fn allocate(&self, path: &Path, bytes: u64) -> Result<()> {
+        RealDisk.allocate(path, bytes)
+    }
+
     fn free_bytes(&self, dir: &Path) -> Result<u64> {
         RealDisk.free_bytes(dir)
     }
@@ -60,11 +70,15 @@ impl Disk for CountedDisk {
 struct CountedFile {
     file: Arc<dyn DiskFile>,
     written: Arc<AtomicU64>,
+    used: Arc<AtomicU64>,
 }
 
 impl DiskFile for CountedFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         self.written.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        let used =
+            bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| (last + 1).next_multiple_of(512));
+        self.used.fetch_add(used as u64, Ordering::Relaxed);
         self.file.write_at(bytes, offset)
     }
 

@@ -14,8 +14,6 @@ const ENTRY: usize = 256;
 const KIB: usize = 1024;
 const BATCH: usize = 16;
 const APPENDS: u64 = 200;
-/// A segment size that fits all of these appends: no new segment may be started during the measurement.
-const ONE_SEGMENT: u64 = 8 << 20;
 /// Segment size for the recycling measurement. Small segments have more overhead than those of a node.
 const RECYCLED_SEGMENT: u64 = 16 << 20;
 /// Number of segments filled before and during the measurement.
@@ -36,16 +34,16 @@ fn open(dir: &Path, segment_bytes: u64) -> anyhow::Result<(Arc<CountedDisk>, Arc
 
 fn encoding(bench: &mut Bench) -> anyhow::Result<()> {
     let dir = bench.place("overhead");
-    let (disk, log) = open(&dir, ONE_SEGMENT)?;
+    let (disk, log) = open(&dir, AppendLogOptions::default().segment_bytes)?;
     let mut group = Growing::new(&*log, 1, ENTRY)?;
-    // Preallocated segments must not be counted.
+    // The headers of the prepared segments must not be counted.
     while log.reserve_segments() < AppendLogOptions::default().reserve_segments {
         group.append(BATCH)?;
     }
     let mut written = |count: usize| -> anyhow::Result<u64> {
-        let before = disk.written();
+        let before = disk.used();
         group.append(count)?;
-        Ok(disk.written() - before)
+        Ok(disk.used() - before)
     };
     let percent = |written: u64, payload: usize| (written as f64 / payload as f64 - 1.0) * 100.0;
     // Two frames of one append each: their difference in size consists only of records, to within one block.
