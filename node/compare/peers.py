@@ -3,7 +3,8 @@
 peers.py LOAD PROGRAM... [--system NAME]... [--workload NAME]...
 
 LOAD is the program in `peers/`, and each PROGRAM is a build of odgm. `etcd` and `nats-server` must be on the PATH.
-The systems take turns. Each turn starts a new cluster, so that only one runs at a time.
+The systems take turns. Each turn starts a new cluster, so that only one runs at a time. A turn that fails
+is reported and left out, and the exit code is then 1.
 """
 import argparse
 import contextlib
@@ -12,6 +13,7 @@ import pathlib
 import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
@@ -19,7 +21,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 
 NODES = range(3)
-WORKLOADS = ["get:64", "trickle", "put:64", "put:1"]
+WORKLOADS = ["get:64", "trickle", "put:64", "put:1", "event", "put:1024", "large:16"]
 # The client and the number of partitions.
 ODGM = {"rust": ("odgm", 4), "zenoh": ("zenoh:4", 4), "rust-64": ("odgm", 64), "zenoh-64": ("zenoh:64", 64)}
 # The sync interval.
@@ -84,7 +86,7 @@ def is_ready(ports: Ports) -> bool:
         return False
 
 
-def turn(system: str, program: str, arguments: argparse.Namespace) -> list[dict[str, float]]:
+def turn(system: str, program: str, arguments: argparse.Namespace) -> Iterator[dict[str, float]]:
     with tempfile.TemporaryDirectory(dir=arguments.dir) as name, contextlib.ExitStack() as stack:
         directory, ports = pathlib.Path(name), free_ports()
         if system in ODGM:
@@ -103,7 +105,9 @@ def turn(system: str, program: str, arguments: argparse.Namespace) -> list[dict[
             until("the nodes are not ready", lambda: is_ready(ports))
         time.sleep(1 if system in ODGM else ELECTION_SECONDS)
         load = [arguments.load, client, ",".join(str(it[0]) for it in ports), ",".join(pids), arguments.seconds]
-        return [json.loads(line) for line in subprocess.check_output([*load, *arguments.workload]).splitlines()]
+        ended = subprocess.run([*load, *arguments.workload], stdout=subprocess.PIPE, check=False)
+        yield from map(json.loads, ended.stdout.splitlines())
+        ended.check_returncode()
 
 
 def main() -> None:
@@ -111,7 +115,7 @@ def main() -> None:
     parser.add_argument("load")
     parser.add_argument("programs", type=pathlib.Path, nargs="+")
     parser.add_argument("--system", action="append", choices=[*ODGM, "etcd", *NATS])
-    parser.add_argument("--workload", action="append", help="put:CALLERS, get:CALLERS or trickle")
+    parser.add_argument("--workload", action="append", help="put:CALLERS, large:CALLERS, get:CALLERS, event or trickle")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", default="2")
     parser.add_argument("--dir", help="a directory on the disk to measure")
@@ -120,14 +124,20 @@ def main() -> None:
     contenders = [(system, program) for system in arguments.system or [*ODGM, "etcd", *NATS]
                   for program in (arguments.programs if system in ODGM else [pathlib.Path()])]
     results: dict[tuple[str, str], list[dict[str, float]]] = defaultdict(list)
+    has_failed = False
     for _ in range(arguments.rounds):
         for system, program in contenders:
-            for workload, result in zip(arguments.workload, turn(system, str(program.resolve()), arguments)):
-                results[workload, f"{system} {program.name}".strip()].append(result)
-    print(f"| workload | system | {' | '.join(COLUMNS)} |\n|{'---|' * (len(COLUMNS) + 2)}")
+            try:
+                for result, workload in zip(turn(system, str(program.resolve()), arguments), arguments.workload):
+                    results[workload, f"{system} {program.name}".strip()].append(result)
+            except (OSError, subprocess.CalledProcessError) as error:
+                print(f"a turn of {system} failed: {error}", file=sys.stderr)
+                has_failed = True
+    print(f"| workload | system | {' | '.join(COLUMNS)} | rounds |\n|{'---|' * (len(COLUMNS) + 3)}")
     for (workload, name), rounds in sorted(results.items(), key=lambda it: arguments.workload.index(it[0][0])):
         cells = (format(statistics.median(it[column] for it in rounds), style) for column, style in COLUMNS.items())
-        print(f"| {workload} | {name} | {' | '.join(cells)} |")
+        print(f"| {workload} | {name} | {' | '.join(cells)} | {len(rounds)} |")
+    sys.exit(int(has_failed))
 
 
 if __name__ == "__main__":

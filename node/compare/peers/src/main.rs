@@ -3,7 +3,8 @@
 //!
 //! `odgm-peers CLIENT PORT,PORT,PORT PID,PID,PID SECONDS WORKLOAD...`
 //!
-//! A workload is `put:N` or `get:N` for N concurrent callers, or `trickle` for 100 gets per second.
+//! A workload is `put:N`, `large:N` (puts of 64 KiB) or `get:N` for N concurrent callers, `trickle` for 100 gets per
+//! second, or `event` for the time from the start of a put until a watcher has its event.
 
 mod system;
 
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use futures_util::StreamExt;
 use hdrhistogram::Histogram;
 use rand::Rng;
 use tokio::task::JoinSet;
@@ -22,6 +24,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const OBJECTS: usize = 10_000;
 const VALUE_BYTES: usize = 256;
+const LARGE_BYTES: usize = 64 << 10;
+/// The object that `event` writes and watches.
+const WATCHED: &str = "watched";
+const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 const FILL_CALLERS: usize = 256;
 const TRICKLE_INTERVAL: Duration = Duration::from_millis(10);
 /// Time before each measurement in which the same load runs.
@@ -31,7 +37,9 @@ const SETTLING: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Operation {
-    Put,
+    /// A put of this many bytes.
+    Put(usize),
+    Event,
     Get,
     /// A get at a fixed interval.
     Trickle,
@@ -45,6 +53,9 @@ async fn run(
     callers: usize,
     time: Duration,
 ) -> anyhow::Result<Histogram<u64>> {
+    if operation == Operation::Event {
+        return events(clients, time).await;
+    }
     let (start, mut tasks) = (Instant::now(), JoinSet::new());
     for caller in 0..callers {
         let mut clients = clients.to_vec();
@@ -57,8 +68,8 @@ async fn run(
                 let connection = if callers == 1 { turn } else { caller } % clients.len();
                 let (object, begun) = (name(rand::rng().random_range(0..OBJECTS)), Instant::now());
                 match operation {
-                    Operation::Put => clients[connection].put(&object, value()).await?,
-                    Operation::Get | Operation::Trickle => clients[connection].get(&object).await?,
+                    Operation::Put(bytes) => clients[connection].put(&object, value(bytes)).await?,
+                    _ => clients[connection].get(&object).await?,
                 }
                 latencies.push(u64::try_from(begun.elapsed().as_nanos())?);
             }
@@ -72,12 +83,33 @@ async fn run(
     Ok(histogram)
 }
 
+/// Measures the delay of events at a watcher on each connection in turn, with one put in flight.
+async fn events(clients: &[Client], time: Duration) -> anyhow::Result<Histogram<u64>> {
+    let mut histogram = Histogram::new(3)?;
+    for mut client in clients.iter().cloned() {
+        let mut events = client.watch(WATCHED).await?;
+        // Skips the current value, which NATS sends first, and lets the subscription reach all nodes.
+        while let Ok(Some(())) = tokio::time::timeout(WARM_UP / 5, events.next()).await {}
+        let start = Instant::now();
+        while start.elapsed() < time / u32::try_from(clients.len())? {
+            let begun = Instant::now();
+            let arrival = async {
+                tokio::time::timeout(EVENT_TIMEOUT, events.next()).await?.context("the watch has ended")?;
+                Ok(begun.elapsed())
+            };
+            let ((), delay) = tokio::try_join!(client.put(WATCHED, value(VALUE_BYTES)), arrival)?;
+            histogram.record(u64::try_from(delay.as_nanos())?)?;
+        }
+    }
+    Ok(histogram)
+}
+
 async fn fill(clients: &[Client]) -> anyhow::Result<()> {
     let mut tasks = JoinSet::new();
     for (first, mut client) in (0..FILL_CALLERS).zip(clients.iter().cycle().cloned()) {
         tasks.spawn(async move {
             for object in (first..OBJECTS).step_by(FILL_CALLERS) {
-                client.put(&name(object), value()).await?;
+                client.put(&name(object), value(VALUE_BYTES)).await?;
             }
             Ok(())
         });
@@ -89,8 +121,8 @@ fn name(object: usize) -> String {
     format!("object-{object}")
 }
 
-fn value() -> Bytes {
-    let mut value = vec![0; VALUE_BYTES];
+fn value(bytes: usize) -> Bytes {
+    let mut value = vec![0; bytes];
     rand::rng().fill(&mut value[..]);
     value.into()
 }
@@ -119,12 +151,14 @@ async fn main() -> anyhow::Result<()> {
     let filled = Instant::now();
     for workload in workloads {
         let (operation, callers) = match workload.split_once(':') {
-            Some(("put", callers)) => (Operation::Put, callers.parse()?),
+            Some(("put", callers)) => (Operation::Put(VALUE_BYTES), callers.parse()?),
+            Some(("large", callers)) => (Operation::Put(LARGE_BYTES), callers.parse()?),
+            None if workload == "event" => (Operation::Event, 1),
             Some(("get", callers)) => (Operation::Get, callers.parse()?),
             None if workload == "trickle" => (Operation::Trickle, 1),
             _ => bail!("unknown workload {workload}"),
         };
-        if operation == Operation::Put && matches!(clients[0], Client::Zenoh(..) | Client::Odgm(_)) {
+        if matches!(operation, Operation::Put(_)) && matches!(clients[0], Client::Zenoh(..) | Client::Odgm(_)) {
             tokio::time::sleep(SETTLING.saturating_sub(filled.elapsed())).await;
         }
         run(&clients, operation, callers, WARM_UP).await?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use async_nats::jetstream::{self, kv, stream};
 use bytes::Bytes;
+use futures_util::stream::{BoxStream, StreamExt, unfold};
 use odgm::client::{Collection, GridClient};
 use rand::Rng;
 
@@ -13,7 +14,7 @@ pub(crate) enum Client {
     /// A stock zenoh session, and the number of partitions.
     Zenoh(zenoh::Session, u32),
     Odgm(Collection<'static>),
-    Etcd(Box<etcd_client::KvClient>),
+    Etcd(Box<etcd_client::Client>),
     /// The bucket, and its stream for reads from the leader.
     Nats(Box<(kv::Store, stream::Stream)>),
 }
@@ -31,7 +32,7 @@ impl Client {
                 Some(("zenoh", partitions)) => Client::Zenoh(session(endpoint).await?, partitions.parse()?),
                 None if kind == "etcd" => {
                     let client = etcd_client::Client::connect([format!("http://{endpoint}")], None).await?;
-                    Client::Etcd(Box::new(client.kv_client()))
+                    Client::Etcd(Box::new(client))
                 }
                 None if kind == "nats" => Client::Nats(Box::new(bucket(endpoint).await?)),
                 _ => bail!("unknown client {kind}"),
@@ -51,6 +52,27 @@ impl Client {
             Client::Etcd(client) => Ok(client.put(object, value, None).await.map(drop)?),
             Client::Nats(nats) => Ok(nats.0.put(object, value).await.map(drop)?),
         }
+    }
+
+    /// Returns a stream with one item for each change of an object.
+    pub(crate) async fn watch(&mut self, object: &str) -> anyhow::Result<BoxStream<'static, ()>> {
+        Ok(match self {
+            Client::Zenoh(session, partitions) => {
+                let subscriber = session.declare_subscriber(format!("odgm/@ev/{}", path(object, *partitions)));
+                let subscriber = subscriber.await.map_err(anyhow::Error::from_boxed)?;
+                unfold(subscriber, |it| async { Some((it.recv_async().await.map(drop).ok()?, it)) }).boxed()
+            }
+            Client::Odgm(collection) => {
+                let watch = collection.watch_from_now(object).await?;
+                unfold(watch, |mut it| async { Some((it.next().await.ok()?.map(drop)?, it)) }).boxed()
+            }
+            Client::Etcd(client) => {
+                let watch = client.watch(object, None).await?;
+                unfold(watch, |mut it| async { Some((it.1.message().await.ok()?.map(drop)?, it)) }).boxed()
+            }
+            // The watch borrows its bucket.
+            Client::Nats(nats) => Box::leak(nats.clone()).0.watch(object).await?.map(drop).boxed(),
+        })
     }
 
     /// Reads an existing object from the leader.
