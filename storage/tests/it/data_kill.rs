@@ -138,6 +138,10 @@ fn kill_repeatedly(is_behind: fn(u64) -> bool) {
         for _ in 0..wanted {
             known = acknowledged.next().expect("the child writes until it is killed");
         }
+        // On a busy disk, the batches can outrun every checkpoint.
+        while round == 0 && !dir.path().join("checkpoint-0-0").exists() {
+            known = acknowledged.next().expect("the child writes until it is killed");
+        }
         // Aims at the moment in which a flush has changed only some of the trees.
         if is_behind(round) {
             let _ = (0..100_000).any(|_| path.join("1/undo").exists());
