@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{CollectionName, NodeId, ReplicaId};
-use odgm_shard_server::cluster::collection::CollectionUpdate;
-use odgm_shard_server::cluster::description::CollectionDefinition;
+use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
 use odgm_shard_server::cluster::moves::PlacementLimits;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::{Standing, Votes};
@@ -88,7 +87,7 @@ fn operation(map: &ClusterMap, request: &AdminRequest) -> Option<Operation> {
             }
         }
         "update" => {
-            let update: CollectionUpdate = request.body_named(name).ok()?;
+            let update = request.body_named::<UpdateBody>(name).ok()?.changes();
             capture::check_root(update.capture.as_deref().unwrap_or_default(), ROOT).ok()?;
             let present = BTreeSet::from_iter(map.nodes.keys().copied());
             let groups =
