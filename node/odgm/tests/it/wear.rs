@@ -47,6 +47,7 @@ fn the_log_alone_holds_recent_writes_across_a_kill() {
         let holds = |path: &PathBuf| {
             String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains("only in the log")
         };
+        assert!(files(&node.data_dir().join("log")).keys().any(holds));
         assert_eq!(files(&node.data_dir().join("shards")).into_keys().find(holds), None);
         node.restart();
         assert_eq!(node.done(&["get", "default/note"]), "only in the log");
