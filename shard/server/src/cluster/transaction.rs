@@ -11,9 +11,7 @@ use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ReplicaId};
 
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
-use crate::cluster::program::{
-    Program, {APPLICATION_COMMANDS, MARKED_LOCKS},
-};
+use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program};
 use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, formats, layout};
 use crate::state::{Operation, Step};

@@ -112,7 +112,7 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// Fills an in-memory `mst` or `eventual` replica from the running ones before it restarts, so that it serves no
-    /// empty partition and its node is not ready without the objects. If none replies, it starts empty.
+    /// empty partition and its node is not ready without the objects. If no copy completes, it starts anyway.
     pub fn refill_memory<'a>(
         &'a self,
         Assigned { group, replica, kind }: Assigned,
@@ -135,7 +135,7 @@ impl<R: Runtime> Supervisor<R> {
                     return table.recall_promises::<R>(router, &sources).await;
                 }
                 if R::uptime() >= self.started + WAIT_FOR_ANY {
-                    tracing::warn!(%group, "no other replica replies, so this in-memory replica starts empty");
+                    tracing::warn!(%group, "no other replica could be copied completely, so this in-memory replica may lack objects");
                     return Ok(());
                 }
                 R::sleep(REFILL_INTERVAL).await;
