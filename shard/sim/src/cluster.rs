@@ -119,6 +119,11 @@ impl Cluster {
         self.lock().serving.get(&group).map(|(_, since)| *since)
     }
 
+    /// Counts the time for which a node has been serving from now.
+    pub(crate) fn interrupt_serving(&self, id: u64) {
+        self.lock().serving.retain(|_, (node, _)| *node != id);
+    }
+
     /// Restarts failed nodes and records the serving replicas until the simulation ends.
     async fn supervise(self: Arc<Self>) {
         let mut rounds = 0_u64;

@@ -84,8 +84,10 @@ pub(super) async fn suspend(cluster: &Arc<Cluster>, until: Duration) {
 /// Cuts a leader off from followers that have different timeouts. In half of the cases the followers restart
 /// and choose new timeouts.
 pub(super) async fn mix_timing(cluster: &Arc<Cluster>, until: Duration) {
-    let Some((_, inbound, outbound)) = leader(cluster) else { return };
+    let Some((leader, inbound, outbound)) = leader(cluster) else { return };
     cluster.fired(Kind::MixedTiming);
+    // With a long election timeout, the leader stays in office through successive cuts, although it cannot commit.
+    cluster.interrupt_serving(leader);
     block(cluster, &inbound);
     block(cluster, &outbound);
     if world::one_in(2) {
