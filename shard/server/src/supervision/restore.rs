@@ -125,17 +125,20 @@ impl<R: Runtime> Supervisor<R> {
             }
             let (table, router) = (RestoredTable::open::<R>(data, group, replica).await?, &self.mst_router);
             loop {
-                let mut sources = Vec::new();
+                let (mut sources, mut failure) = (Vec::new(), None);
                 for other in
                     placement.iter().filter(|other| other.replica != replica && router.sees(other.node))
                 {
-                    sources.extend(table.copy_from::<R>(router, *other).await.map(|()| *other));
+                    match table.copy_from::<R>(router, *other).await {
+                        Ok(()) => sources.push(*other),
+                        Err(error) => failure = Some(error.to_string()),
+                    }
                 }
                 if !sources.is_empty() {
                     return table.recall_promises::<R>(router, &sources).await;
                 }
                 if R::uptime() >= self.started + WAIT_FOR_ANY {
-                    tracing::warn!(%group, "no other replica could be copied completely, so this in-memory replica may lack objects");
+                    tracing::warn!(%group, error = failure, "no other replica could be copied completely, so this in-memory replica may lack objects");
                     return Ok(());
                 }
                 R::sleep(REFILL_INTERVAL).await;
