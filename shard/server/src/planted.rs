@@ -93,11 +93,13 @@ pub enum Bug {
     CommandOvertakesSample,
     /// A captured sample is taken for an earlier command with the same value.
     SampleMatchesCommand,
+    /// A replica orders captured samples and the changes of its leader by its own wall clock.
+    SamplesByWallClock,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 44] = [
+    pub const ALL: [Bug; 45] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -142,6 +144,7 @@ impl Bug {
         Bug::ForgetLostClaim,
         Bug::CommandOvertakesSample,
         Bug::SampleMatchesCommand,
+        Bug::SamplesByWallClock,
     ];
 
     /// Returns the command-line name of the bug.
@@ -191,6 +194,7 @@ impl Bug {
             Bug::ForgetLostClaim => "forget-lost-claim",
             Bug::CommandOvertakesSample => "command-overtakes-sample",
             Bug::SampleMatchesCommand => "sample-matches-command",
+            Bug::SamplesByWallClock => "samples-by-wall-clock",
         }
     }
 

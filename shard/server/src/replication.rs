@@ -15,6 +15,7 @@ pub mod volume;
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_transport::timer::BoxFuture;
@@ -110,6 +111,18 @@ pub enum MaintainedBy {
 /// their outcomes are reported. It is called on the apply path and must not block.
 pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
 
+/// How a replica has followed a replicated log since it started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Replay {
+    /// Whether it has applied everything that was committed before it started.
+    pub has_caught_up: bool,
+    /// The uptime at which it last installed a snapshot, whose changes no [`ChangeSink`] receives.
+    pub snapshot_installed: Option<Duration>,
+    /// The log time of its data, NTP64.
+    pub log_time: u64,
+}
+
 /// One replica of a shard, of any kind.
 pub trait ShardState: Send + Sync + Debug {
     /// Proposes a command. Completes when the command is as durable as the kind guarantees and has been
@@ -144,6 +157,11 @@ pub trait ShardState: Send + Sync + Debug {
 
     /// Returns the timing of the recent log entries, if this kind has a replicated log.
     fn timeline(&self) -> Option<&timeline::Timeline> {
+        None
+    }
+
+    /// Returns how this replica has followed its log, if this kind has a replicated log. Never blocks.
+    fn replay(&self) -> Option<Replay> {
         None
     }
 

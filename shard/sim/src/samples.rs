@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ReplicaId;
 use openraft_rt::AsyncRuntime;
 
 use super::client::{Client, session_name};
@@ -31,10 +32,13 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
+    pub(super) fn new(cluster: &Arc<Cluster>) -> Self {
+        Sampler { client: Client::new(cluster.clone(), 1, SAMPLER), expected: BTreeMap::new() }
+    }
+
     /// Under any faults, a sample that was seen stored must not undo a later command.
     pub(super) async fn under_faults(cluster: Arc<Cluster>, until: Duration) -> Self {
-        let mut this =
-            Sampler { client: Client::new(cluster.clone(), 1, SAMPLER), expected: BTreeMap::new() };
+        let mut this = Sampler::new(&cluster);
         for number in (0..).take_while(|_| world::now() < until) {
             pause(100).await;
             if cluster.is_idle() || cluster.only_reads() {
@@ -101,6 +105,40 @@ impl Sampler {
             }
             self.check().await;
         }
+    }
+
+    /// Sends a sample and a command, and transfers leadership to a follower whose clock is ahead. That follower
+    /// receives the sample late, or else misses both changes.
+    pub(super) async fn before_a_fast_clock_leads(mut self, needs_snapshot: bool) {
+        let cluster = self.client.cluster.clone();
+        let Some((leader, running)) = cluster.serving(1) else { return };
+        let (follower, object) = (leader % cluster.around.plan.nodes + 1, self.object("door", 0));
+        cluster.set_clock(follower, 3_600_000_000_000);
+        SimulatedRuntime::sleep(CALM).await;
+        if needs_snapshot {
+            cluster.block(leader, follower);
+            // The link closes, so that nothing is delivered later.
+            SimulatedRuntime::sleep(CALM).await;
+        } else {
+            cluster.around.front.slow_down(
+                &session_name(1, SAMPLER),
+                &name(follower),
+                Duration::from_secs(1),
+            );
+        }
+        self.publish(&object, Some("open"));
+        for _ in 0..if needs_snapshot { cluster.around.plan.raft.keep_entries + 2 } else { 1 } {
+            self.command(&object, Some("shut")).await;
+        }
+        if let Some(raft) = running.raft().filter(|_| needs_snapshot) {
+            drop(running.in_process(raft.snapshot()).await);
+            cluster.unblock(&[(leader, follower)]);
+        }
+        SimulatedRuntime::sleep(CALM / 2).await;
+        running.transfer(vec![ReplicaId(cluster.with_machine(follower, |node| node.replica))]).await;
+        cluster.around.front.slow_down(&session_name(1, SAMPLER), &name(follower), Duration::ZERO);
+        SimulatedRuntime::sleep(CALM).await;
+        self.check().await;
     }
 
     async fn check(&self) {

@@ -12,6 +12,7 @@ use super::client::Client;
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::runtime::SimulatedRuntime;
+use super::samples::Sampler;
 use super::surroundings::name;
 use super::{damage, transfers};
 
@@ -38,6 +39,10 @@ pub enum Scenario {
     LossyRebuildWithAnEarlyClock,
     /// The serving replica is rebuilt after a write that no other one has received.
     RebuildAfterAnUnsentWrite,
+    /// A follower whose clock is an hour ahead receives a sample after a later command, and then leads.
+    LateSampleWithAFastClock,
+    /// A follower whose clock is an hour ahead gets a sample and a later command in a snapshot, and then leads.
+    SnapshotWithAFastClock,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -60,6 +65,8 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
             lose_messages(cluster, time).await;
         }
         Scenario::RepairDuringATransfer => repair_during_transfers(cluster, &client).await,
+        Scenario::LateSampleWithAFastClock => Sampler::new(cluster).before_a_fast_clock_leads(false).await,
+        Scenario::SnapshotWithAFastClock => Sampler::new(cluster).before_a_fast_clock_leads(true).await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::RebuildAfterAnUnsentWrite => {
             let Some((node, _)) = cluster.serving(1) else { return };

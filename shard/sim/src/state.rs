@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use odgm_shard_server::Result;
 use odgm_shard_server::replication::raft::RaftShard;
-use odgm_shard_server::replication::{Capabilities, LogTime, ShardState, ShardStatus};
+use odgm_shard_server::replication::{Capabilities, LogTime, Replay, ShardState, ShardStatus};
 use odgm_shard_server::state::{Command, ObjectView, Outcome};
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
@@ -37,6 +37,10 @@ impl ShardState for WatchedState {
             this.oracle.see(this.at, Seen::BarrierPassed { committed, applied });
             Ok(())
         })
+    }
+
+    fn replay(&self) -> Option<Replay> {
+        self.shard.replay()
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -147,3 +147,16 @@ fn a_sample_undoes_no_later_command() {
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
     finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 7, "the newest write wins");
 }
+
+#[test]
+fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
+    for scenario in [Scenario::LateSampleWithAFastClock, Scenario::SnapshotWithAFastClock] {
+        let plans = (1..=10).map(|seed| Plan {
+            faults: vec![Kind::SlowTransfer],
+            nodes: 3,
+            shards: 1,
+            ..Plan::of(seed, None)
+        });
+        finds_among(Bug::SamplesByWallClock, plans, Some(scenario), "the newest write wins");
+    }
+}

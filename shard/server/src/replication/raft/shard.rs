@@ -26,7 +26,7 @@ use super::store::state_machine::{Raft, ReplicaState};
 use super::{RaftRouter, RaftShardOptions, reads};
 use crate::replication::queue::{self, Queue};
 use crate::replication::timeline::Timeline;
-use crate::replication::{Capabilities, LogTime, MaintainedBy, Role, ShardState, ShardStatus};
+use crate::replication::{Capabilities, LogTime, MaintainedBy, Replay, Role, ShardState, ShardStatus};
 use crate::runtime::{Runtime, unix_ms};
 use crate::state::{Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
@@ -291,6 +291,15 @@ impl<R: Runtime> ShardState for RaftShard<R> {
                 Ok(Err(_)) => Err(Error::Unavailable("shard is stopping".to_owned())),
                 Err(_) => Err(Error::Timeout(deadline)),
             }
+        })
+    }
+
+    fn replay(&self) -> Option<Replay> {
+        let snapshot_installed = *self.state.installed.lock().unpoisoned();
+        Some(Replay {
+            has_caught_up: self.has_caught_up(),
+            snapshot_installed,
+            log_time: self.state.log_time(),
         })
     }
 

@@ -42,6 +42,8 @@ pub(super) struct Backlog {
     wildcards: VecDeque<(Number, Wildcard)>,
     /// An upper bound on the number of fingerprints that the keys remember.
     early: usize,
+    /// The last argument of [`Backlog::skip`].
+    skipped: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -247,9 +249,14 @@ impl Backlog {
             let delay = sample.every.filter(|_| may_be_delayed).map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
             sample.arrival.wall.saturating_add(delay) >= change.time
         };
+        let explains = |(_, wildcard): &&(Number, Wildcard)| {
+            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
+        };
+        let wildcard = self.wildcards.iter().find(explains).map(|(number, _)| *number);
         let released = own
             .map(|at| at + 1)
             .or_else(|| is_superseded.then_some(0))
+            .or_else(|| wildcard.map(|wildcard| state.held.partition_point(|number| *number < wildcard)))
             .or_else(|| held.position(is_newer))
             .unwrap_or(state.held.len());
         for number in state.held.drain(..released) {
@@ -270,10 +277,7 @@ impl Backlog {
             state.held.pop_front();
             self.samples.remove(next);
         }
-        let explains = |(_, wildcard): &(Number, Wildcard)| {
-            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
-        };
-        let has_arrived = is_received || self.wildcards.iter().any(explains);
+        let has_arrived = is_received || wildcard.is_some();
         if has_arrived {
             state.early.clear();
         }
@@ -353,13 +357,28 @@ impl Backlog {
         self.samples.waiting.extend(self.samples.all.get(&number).map(|(due, _)| (*due, number)));
     }
 
+    /// Gives up the samples that arrived before a snapshot was installed. It may contain them and later commands.
+    pub(super) fn skip(&mut self, installed: Option<Duration>) {
+        if let Some(at) = installed.filter(|_| installed > self.skipped) {
+            self.skipped = installed;
+            self.retain(at, |arrived, _| arrived > at);
+        }
+    }
+
     /// Forgets what is too old. Returns the number of samples that were given up, `hold` after they were due.
     pub(super) fn sweep(&mut self, now: Duration, hold: Duration) -> usize {
+        self.retain(now, |_, due| now.saturating_sub(due) < hold)
+    }
+
+    /// Keeps the samples in flight, and those that `keeps` accepts by when they arrived and were due. Returns the
+    /// number of the others.
+    fn retain(&mut self, now: Duration, keeps: impl Fn(Duration, Duration) -> bool) -> usize {
         let before = self.len();
-        let is_recent = |since: Duration| now.saturating_sub(since) < hold;
-        self.wildcards.retain(|(_, wildcard)| is_recent(wildcard.arrival.uptime));
+        self.wildcards.retain(|(_, wildcard)| keeps(wildcard.arrival.uptime, wildcard.arrival.uptime));
         let (first_wildcard, Samples { all, waiting, .. }) = (self.first_wildcard(), &mut self.samples);
-        all.retain(|number, (due, sample)| is_recent(sample.due_by()) || !waiting.remove(&(*due, *number)));
+        all.retain(|number, (due, sample)| {
+            keeps(sample.arrival.uptime, sample.due_by()) || !waiting.remove(&(*due, *number))
+        });
         self.early = 0;
         self.keys.retain(|_, state| {
             state.held.retain(|number| all.contains_key(number));
@@ -372,5 +391,46 @@ impl Backlog {
 
     fn first_wildcard(&self) -> Number {
         self.wildcards.front().map_or(Number::MAX, |(number, _)| *number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use odgm_shard_protocol::object::Value;
+
+    use super::super::sample::{Arrival, fingerprint};
+    use super::*;
+    use crate::cluster::capture::{Capture, CaptureSpec};
+    use crate::shard::budget::Budget;
+
+    #[test]
+    fn the_change_of_a_wildcard_keeps_later_samples_although_the_clock_is_behind() {
+        let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
+        let key = capture.stored_key("fleet/door").unwrap();
+        let (mut backlog, budget) = (Backlog::default(), Budget::new(2));
+        let arrival = Arrival { uptime: Duration::from_secs(1), wall: 1 };
+        backlog.add_wildcard(Wildcard {
+            capture: capture.clone(),
+            keys: "fleet/*".try_into().unwrap(),
+            value: None,
+            fingerprint: fingerprint(None),
+            arrival,
+            until: None,
+            after: None,
+            _reservation: Arc::new(budget.reserve(1).unwrap()),
+        });
+        let value = Value { payload: "shut".into(), encoding: String::new(), attachment: None };
+        let sample = HeldSample::new(&capture, key.clone(), Some(value), arrival);
+        backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
+        let change = AppliedChange {
+            key: key.clone(),
+            fingerprint: Some(fingerprint(None)),
+            is_delete: true,
+            time: 2,
+        };
+        backlog.confirm(change, arrival.uptime);
+        assert_eq!(backlog.held_keys().0, [key]);
     }
 }

@@ -2,7 +2,7 @@
 //! zenoh's receiving threads and by the apply path, so it never waits for I/O.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
@@ -17,7 +17,7 @@ use super::wildcard::Wildcard;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
 use crate::planted::{Bug, planted};
-use crate::replication::{ChangeSink, Role, ShardStatus};
+use crate::replication::{ChangeSink, Replay, Role, ShardState, ShardStatus};
 use crate::runtime::ntp64;
 use crate::shard::budget::{Budget, Limits, Reservation};
 use crate::state::{Change, ChangeKind, Mode};
@@ -47,6 +47,7 @@ pub(super) struct Get {
 /// A running replica.
 #[derive(Debug)]
 pub(super) struct Attached {
+    pub(super) state: Weak<dyn ShardState>,
     pub(super) status: watch::Receiver<ShardStatus>,
     pub(super) limits: watch::Receiver<Limits>,
     /// The formats that all nodes read, if all replicas apply the same commands.
@@ -64,6 +65,8 @@ pub(super) struct Received {
     swept: Duration,
     /// The uptime at which capturing began.
     began: Duration,
+    /// Whether another replica has been seen serving.
+    pub(super) has_followed: bool,
 }
 
 /// Receives the captured samples of one replica. It exists before the replica starts, so that no sample is
@@ -146,6 +149,14 @@ impl CaptureInbox {
         formats.load(Ordering::Relaxed) >= MARKED_LOCKS && limits.borrow().mode != Mode::Filling
     }
 
+    pub(super) fn replay(&self) -> Replay {
+        let state = self.attached.read().unpoisoned().as_ref().and_then(|attached| attached.state.upgrade());
+        state
+            .filter(|_| !planted(Bug::SamplesByWallClock))
+            .and_then(|state| state.replay())
+            .unwrap_or_default()
+    }
+
     fn budgets(&self, role: Role) -> &[Arc<Budget>; 2] {
         if role == Role::Serving { &self.budgets.serving } else { &self.budgets.holding }
     }
@@ -166,7 +177,7 @@ impl CaptureInbox {
     /// Locks the backlog for a sample, and returns its time of arrival.
     fn arrive(&self) -> (MutexGuard<'_, Received>, Arrival) {
         let has_task = self.attached.read().unpoisoned().is_some();
-        let mut received = self.lock();
+        let (replay, mut received) = (self.replay(), self.lock());
         let Arrival { uptime, wall } = (self.now)();
         if !has_task && uptime >= received.swept + SWEEP_INTERVAL {
             received.swept = uptime;
@@ -174,10 +185,8 @@ impl CaptureInbox {
         }
         // Log time is ahead of a wall clock that is slow or was set back.
         let (time, seen) = received.committed;
-        (
-            received,
-            Arrival { uptime, wall: wall.max(time.saturating_add(ntp64(uptime.saturating_sub(seen)))) },
-        )
+        let log_time = time.saturating_add(ntp64(uptime.saturating_sub(seen))).max(replay.log_time);
+        (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
     pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>) {
@@ -268,19 +277,24 @@ impl CaptureInbox {
         let (role, Arrival { uptime: now, wall }) = (self.role(), (self.now)());
         let is_serving = role == Role::Serving;
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
-        let mut received = self.lock();
+        let (replay, mut received) = (self.replay(), self.lock());
+        if is_marked {
+            received.backlog.skip(replay.snapshot_installed);
+        }
         // Changes from before the capture began, such as those of a replayed log, belong to no sample of this replica.
-        // A clock that is ahead makes new changes look old, so a follower takes all for the keys whose samples it holds.
-        let since = wall.saturating_sub(ntp64(now.saturating_sub(received.began)));
-        let follows_leader = is_marked && role == Role::Following;
+        // Only the wall clock can tell them apart until it has caught up. A clock that is ahead makes new changes look
+        // old, so a follower takes all for the keys whose samples it holds.
+        let since = if replay.has_caught_up {
+            0
+        } else {
+            wall.saturating_sub(ntp64(now.saturating_sub(received.began)))
+        };
+        let has_followed = is_marked && (role == Role::Following || received.has_followed);
+        let is_held = |key| received.backlog.delays(std::slice::from_ref(key), Number::MAX);
         let recent = changes
             .iter()
             .filter(|change| !is_serving || change.is_captured)
-            .filter(|change| {
-                change.time >= since
-                    || (follows_leader
-                        && received.backlog.delays(std::slice::from_ref(&change.key), Number::MAX))
-            })
+            .filter(|change| change.time >= since || (has_followed && is_held(&change.key)))
             .collect::<Vec<_>>();
         if let Some(first) = recent.first().filter(|_| !is_serving) {
             let before = received.committed.0.max(first.time.saturating_sub(1));

@@ -47,7 +47,12 @@ pub(in crate::shard) async fn run<R: Runtime>(
 ) {
     let is_ordered = handler.state.capabilities().maintained_by == MaintainedBy::ServingReplica;
     let formats = is_ordered.then(|| handler.formats.clone());
-    inbox.attach(Some(Attached { status: handler.state.status(), limits: handler.limits.clone(), formats }));
+    inbox.attach(Some(Attached {
+        state: Arc::downgrade(&handler.state),
+        status: handler.state.status(),
+        limits: handler.limits.clone(),
+        formats,
+    }));
     let mut captures = inbox.captures.subscribe();
     let has_captures = async move { captures.wait_for(|captures| !captures.is_empty()).await.is_ok() };
     if stop.run_until_cancelled(has_captures).await == Some(true) {
@@ -93,6 +98,7 @@ impl<R: Runtime> CaptureTask<R> {
             // Read before the inbox, which then has all changes that preceded this role.
             let (replica_role, mode) = (status.borrow_and_update().role, limits.borrow().mode);
             let role = writing_role(replica_role, mode);
+            self.inbox.lock().has_followed |= replica_role == Role::Following;
             let (is_serving, answers) =
                 (role == Role::Serving, replica_role == Role::Serving && mode.is_visible());
             let served = Some(captures.borrow_and_update().clone()).filter(|_| answers);
@@ -234,13 +240,15 @@ impl<R: Runtime> CaptureTask<R> {
         }
     }
 
-    /// Compares the held samples with the stored keys, because installing a snapshot reports no changes.
+    /// Compares the held samples with the stored keys, whose changes may not have been reported.
     async fn confirm_stored(&mut self) {
+        let (state, is_marked) = (self.handler.state.clone(), self.inbox.marks_samples());
+        let installed = self.inbox.replay().snapshot_installed.filter(|_| is_marked);
+        self.inbox.lock().backlog.skip(installed);
         let (keys, since) = self.inbox.lock().backlog.held_keys();
         if keys.is_empty() {
             return;
         }
-        let (state, is_marked) = (self.handler.state.clone(), self.inbox.marks_samples());
         for mut change in R::blocking(move || last_changes(&state.view(), keys, since)).await {
             // A command may have written the value of a sample.
             change.fingerprint.take_if(|_| is_marked);

@@ -8,6 +8,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, RwLock};
+use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
@@ -51,6 +52,9 @@ pub(crate) struct ReplicaState {
     views: RwLock<ViewSource>,
     /// The position visible in the views, cached so that reading it does not wait for a batch to be applied.
     applied: Mutex<Option<Position>>,
+    log_time: AtomicU64,
+    /// The uptime at which a snapshot was last installed.
+    pub(crate) installed: Mutex<Option<Duration>>,
     pub(crate) snapshots: Arc<SnapshotSet>,
     pub(crate) growth: Growth,
     pub(crate) pins: Pins,
@@ -64,7 +68,7 @@ impl ReplicaState {
     pub(crate) fn open(snapshots: Arc<SnapshotSet>, growth: Growth) -> crate::Result<Self> {
         let table = ObjectTable::open(snapshots.data())?;
         let views = RwLock::new(table.views());
-        let applied = Mutex::new(table.applied());
+        let (applied, log_time) = (Mutex::new(table.applied()), AtomicU64::new(table.log_time()));
         let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
         quarantine.load(&*snapshots.data())?;
         let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
@@ -72,6 +76,8 @@ impl ReplicaState {
             table,
             views,
             applied,
+            log_time,
+            installed: Mutex::default(),
             snapshots,
             growth,
             pins,
@@ -94,7 +100,7 @@ impl ReplicaState {
 
     /// Returns the log time of the applied state (NTP64).
     pub(crate) fn log_time(&self) -> u64 {
-        self.table().log_time()
+        self.log_time.load(Ordering::Relaxed)
     }
 
     /// Applies a prefix of the inputs and removes it from the queue.
@@ -106,11 +112,13 @@ impl ReplicaState {
             self.write_behind.call_once(|| self.snapshots.data().write_behind());
         }
         let applied = table.apply_some(inputs)?;
-        self.set_applied(table.applied());
+        self.set_applied(&table);
         Ok(applied)
     }
 
-    fn set_applied(&self, applied: Option<Position>) {
+    fn set_applied(&self, table: &ObjectTable) {
+        let applied = table.applied();
+        self.log_time.store(table.log_time(), Ordering::Relaxed);
         *self.applied.lock().unpoisoned() = applied;
         self.unapplied.release_through(applied);
     }
@@ -125,7 +133,7 @@ impl ReplicaState {
         let applied = table.applied();
         *self.views.write().unpoisoned() = table.views();
         *self.table() = table;
-        self.set_applied(applied);
+        self.set_applied(&self.table());
         self.quarantine.load(&*self.snapshots.data())?;
         Ok(applied)
     }
@@ -332,6 +340,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
         })
         .await;
         self.clocks.applied(self.state.log_time());
+        *self.state.installed.lock().unpoisoned() = Some(R::uptime());
         installed
     }
 
