@@ -20,6 +20,8 @@ const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 /// Chunks per second in a throttled direction. Small chunks let urgent data pass between them.
 const CHUNKS_PER_SECOND: u64 = 250;
+/// A throttled direction makes up for a wake-up that is late by this much, so that it keeps its rate on a busy machine.
+const MAX_LATENESS: Duration = Duration::from_millis(250);
 
 /// One direction between two ends. Clones refer to the same direction, so several proxies can share it.
 #[derive(Debug, Clone, Default)]
@@ -220,7 +222,7 @@ async fn pump(
 ) {
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
     let reading = async move {
-        let mut free = Instant::now();
+        let mut late = Duration::ZERO;
         loop {
             let size = way.condition().rate.map_or(MAX_CHUNK_BYTES as u64, |rate| rate / CHUNKS_PER_SECOND);
             let mut piece = vec![0; size.clamp(1, MAX_CHUNK_BYTES as u64) as usize];
@@ -228,8 +230,11 @@ async fn pump(
             piece.truncate(count);
             if let Some(rate) = way.condition().rate {
                 // Throttle before reading the next chunk, so that excess data waits in the sender's socket.
-                free = free.max(Instant::now()) + Duration::from_secs_f64(count as f64 / rate as f64);
-                tokio::time::sleep_until(free).await;
+                let free = Instant::now() - late + Duration::from_secs_f64(count as f64 / rate as f64);
+                if free > Instant::now() {
+                    tokio::time::sleep_until(free).await;
+                }
+                late = free.elapsed().min(MAX_LATENESS);
             }
             if sender.send((Instant::now(), piece)).await.is_err() {
                 return;
