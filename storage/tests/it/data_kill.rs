@@ -14,6 +14,7 @@ use odgm_storage::data::{
 
 use crate::child;
 use crate::data::engine;
+use crate::ext4::Ext4;
 
 const DIR: &str = "ODGM_KILL_DIR";
 /// Whether the child bypasses the journal, so that only its synced batches count as acknowledged.
@@ -110,17 +111,24 @@ fn child() {
 
 #[test]
 fn a_kill_at_any_moment_leaves_no_lost_or_partial_batch() {
-    kill_repeatedly(|_| false);
+    kill_repeatedly(|_| false, None);
 }
 
 #[test]
 fn a_kill_without_a_journal_leaves_the_batches_up_to_a_flush() {
-    kill_repeatedly(|round| round % 5 != 1);
+    kill_repeatedly(|round| round % 5 != 1, None);
+}
+
+#[test]
+fn a_power_loss_without_a_journal_leaves_the_batches_up_to_a_flush() {
+    let Some(disk) = Ext4::with_journal() else { return };
+    kill_repeatedly(|round| round % 5 != 1, Some(&disk));
 }
 
 #[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
-fn kill_repeatedly(is_behind: fn(u64) -> bool) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+fn kill_repeatedly(is_behind: fn(u64) -> bool, disk: Option<&Ext4>) {
+    let dir =
+        tempfile::tempdir_in(disk.map_or(Path::new(env!("CARGO_TARGET_TMPDIR")), |disk| &disk.at)).unwrap();
     let path = dir.path().join("store");
     let rounds = child::number("ODGM_KILL_ROUNDS", 5);
     let (mut n, mut checkpoints) = (0, 0);
@@ -150,6 +158,10 @@ fn kill_repeatedly(is_behind: fn(u64) -> bool) {
         child.kill().unwrap();
         known = acknowledged.last().unwrap_or(known);
         child.wait().unwrap();
+        if let Some(disk) = disk {
+            disk.lose_power();
+            known -= known % 8;
+        }
         let store = engine().open(&path).unwrap();
         n = check(&*store.view());
         assert!(n >= known, "round {round}: {known} was acknowledged, {n} is there");

@@ -2,9 +2,7 @@
 //! the page cache, so opening a store must persist what it finds there. Requires permission to mount.
 
 use std::fmt::Debug;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,76 +17,7 @@ use odgm_storage::log::{
     SyncPolicy, wait_durable,
 };
 
-use crate::data_full::SmallDisk;
-
-/// An ext4 file system in a sparse image. When there is no space to allocate the image's blocks, its device
-/// returns I/O errors.
-struct Ext4 {
-    image: PathBuf,
-    at: PathBuf,
-    below: SmallDisk,
-    _dir: tempfile::TempDir,
-}
-
-fn run(program: &str, arguments: &[&Path]) -> Result<(), String> {
-    let output =
-        Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{program}: {said}")) }
-}
-
-/// Writes to `path` until the file system is completely full.
-fn fill(path: &Path) {
-    let mut file = std::fs::File::create(path).unwrap();
-    for piece in [1 << 20, 4096, 512, 1] {
-        while file.write_all(&vec![1; piece]).is_ok() {}
-    }
-}
-
-impl Ext4 {
-    /// Returns `None` if mounting is not possible.
-    #[allow(clippy::print_stdout, reason = "a test that could not run must not look as if it had")]
-    fn create() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let made = SmallDisk::mount(&dir.path().join("below"), "96m").and_then(|below| {
-            let (image, at) = (below.path().join("image"), dir.path().join("disk"));
-            std::fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
-            // Disable the ext4 journal, which would abort the file system at the first error.
-            run("mkfs.ext4", &[Path::new("-qF"), Path::new("-O"), Path::new("^has_journal"), &image])?;
-            std::fs::create_dir(&at).unwrap();
-            let disk = Ext4 { image, at, below, _dir: dir };
-            disk.mount().map(|()| disk)
-        });
-        made.map_err(|reason| println!("skipped, no file system can be mounted: {reason}")).ok()
-    }
-
-    fn mount(&self) -> Result<(), String> {
-        run("mount", &[Path::new("-o"), Path::new("loop"), &self.image, &self.at])
-    }
-
-    /// Makes the disk fail writes to blocks that so far contain only zeroes.
-    fn fail(&self) {
-        run("sync", &[Path::new("-f"), &self.at]).unwrap();
-        run("fallocate", &[Path::new("--dig-holes"), &self.image]).unwrap();
-        fill(&self.below.path().join("filler"));
-    }
-
-    fn recover(&self) {
-        std::fs::remove_file(self.below.path().join("filler")).unwrap();
-    }
-
-    /// Remounts the file system, so that only data that reached the disk remains.
-    fn forget_memory(&self) {
-        run("umount", &[&self.at]).unwrap();
-        self.mount().unwrap();
-    }
-}
-
-impl Drop for Ext4 {
-    fn drop(&mut self) {
-        let _ = run("umount", &[&self.at]);
-    }
-}
+use crate::ext4::{Ext4, fill};
 
 /// Returns incompressible data, larger than a single kernel I/O request: a loop device reports a partially
 /// stored request as complete.
@@ -121,7 +50,7 @@ fn stored(path: &Path) -> Vec<(Bytes, Bytes)> {
 /// Checks the contents of a store whose last batch was written but never synced. If `full` is set, the file
 /// system is full at the next open.
 fn data_after_a_failed_sync(full: bool) {
-    let Some(disk) = Ext4::create() else { return };
+    let Some(disk) = Ext4::without_journal() else { return };
     let path = disk.at.join("store");
     let store = open_data(&path);
     store.write(batch(0), Durability::Now).unwrap();
@@ -155,7 +84,7 @@ fn log_after_a_failed_sync<L: AppendOnlyLogStorage + ?Sized>(open: impl Fn(&Path
 where
     Arc<L>: Debug,
 {
-    let Some(disk) = Ext4::create() else { return };
+    let Some(disk) = Ext4::without_journal() else { return };
     let path = disk.at.join("log");
     let held = || -> Vec<LogEntry> {
         let log = open(&path);

@@ -20,6 +20,7 @@ mod data_workers;
 mod data_write_behind;
 mod doctor;
 mod doctor_migrate;
+mod ext4;
 mod failed_sync;
 mod free_space;
 mod log;
