@@ -1,10 +1,11 @@
 //! Batches on real nodes. The Rust client builds them from concurrent calls, and sends them to the serving nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{join_all, try_join_all};
 use odgm::{Code, Collection, GridClient, Login};
 use odgm_harness::{Cluster, DEADLINE, Node, Setup};
+use odgm_shard::object::{ObjectId, partition_of};
 use odgm_transport::tcp_proxy::TcpProxy;
 use zenoh_ext::{z_deserialize, z_serialize};
 
@@ -159,7 +160,11 @@ async fn one_batch_serves_all_partitions_of_a_node_also_while_they_move() {
     }
     client.meta(&odgm_harness::collection("default")).await.unwrap();
     let before = batches(&cluster[0]) + batches(&cluster[1]);
-    round(rounds + 1).await;
+    // With one call per partition, only calls for different partitions can share a batch.
+    let partition = |key: &String| partition_of(&ObjectId::parse(key).unwrap(), 16);
+    let lone = BTreeMap::from_iter(keys.iter().map(|key| (partition(key), key)));
+    let done = try_join_all(lone.values().map(|key| things.increment(key, 1).into_future())).await.unwrap();
+    assert!(done.iter().all(|done| done.value == (rounds + 1).to_string()));
     let sent = batches(&cluster[0]) + batches(&cluster[1]) - before;
     assert!((1..16).contains(&sent), "{sent} batches");
     client.session().close().unwrap();
