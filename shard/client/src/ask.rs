@@ -46,6 +46,8 @@ impl GridClient {
     }
 
     /// Like [`GridClient::ask`]. With a target, the first attempt may be batched and routed. Retries never are.
+    ///
+    /// Each request allocates and copies this future, so the paths that a batched one does not take are boxed.
     pub(super) async fn ask_about(
         &self,
         mut target: Option<Target<'_>>,
@@ -73,11 +75,14 @@ impl GridClient {
                 }
                 Attempt::Refused(refusal) => {
                     pending.refused(refusal.code);
-                    Some(self.name_older_node(refusal, question.collection.as_ref(), key.as_str()).await)
+                    Some(
+                        Box::pin(self.name_older_node(refusal, question.collection.as_ref(), key.as_str()))
+                            .await,
+                    )
                 }
                 Attempt::Nothing => {
                     retry.unanswered();
-                    self.permissions.current_refusal(Action::Query, &key).await
+                    Box::pin(self.permissions.current_refusal(Action::Query, &key)).await
                 }
             };
             match (&question.collection, refusal.as_ref().map(|refusal| refusal.code)) {
@@ -85,7 +90,7 @@ impl GridClient {
                     // Requests often time out together, and the metadata of many partitions is large.
                     let (turn, mut gone) = (self.refreshing.try_lock(), None);
                     if turn.is_ok() || code.is_some() {
-                        gone = self.refresh(collection, retry.left()).await.err();
+                        gone = Box::pin(self.refresh(collection, retry.left())).await.err();
                     }
                     refusal = self.relocate(collection, &mut key, refusal).or(gone);
                 }
@@ -134,7 +139,7 @@ impl GridClient {
     async fn attempt(&self, call: Call, target: Option<Target<'_>>) -> Result<Attempt> {
         match target {
             Some(target) => self.fast_attempt(call, target).await,
-            None => self.attempt_on(&self.session, call).await,
+            None => Box::pin(self.attempt_on(&self.session, call)).await,
         }
     }
 

@@ -75,7 +75,9 @@ impl GridClient {
         let whole = || self.options.keys.partition(plane, collection, partition);
         let may_wait = bytes <= MAX_BATCHED_BYTES && call.priority == Priority::Data;
         let pattern = self.permissions.batch_pattern(whole, &call.key).filter(|_| may_wait);
-        let Some(pattern) = pattern else { return self.direct_attempt(collection, partition, call).await };
+        let Some(pattern) = pattern else {
+            return Box::pin(self.direct_attempt(collection, partition, call)).await;
+        };
         let first = self.first_partition_of_node(target);
         let destination = Destination {
             plane,
@@ -93,7 +95,9 @@ impl GridClient {
             move |requests| client.send_batch(destination, requests, timeout)
         };
         let (sending, position) = match self.batcher.submit(&destination, request, send) {
-            Turn::Alone(_in_flight) => return self.direct_attempt(collection, partition, call).await,
+            Turn::Alone(_in_flight) => {
+                return Box::pin(self.direct_attempt(collection, partition, call)).await;
+            }
             Turn::Batched(sending, position) => (sending, position),
         };
         let Ok(outcome) = tokio::time::timeout(call.timeout, sending).await else {
@@ -119,7 +123,7 @@ impl GridClient {
         }
         // The request did not reach its partition, which may have moved.
         self.poll_meta(collection).await;
-        self.attempt_on(&self.session, call).await
+        Box::pin(self.attempt_on(&self.session, call)).await
     }
 
     /// Returns the first partition on the node that serves a target, if one batch may be for all of them.

@@ -3,6 +3,9 @@
 //! A request is sent at once, as an ordinary query, unless several are already in flight for its node. Further
 //! requests wait for those, but only briefly in case the link is long, and are then sent together. The callers drive
 //! their batch themselves, so there is no background task, and a batch is abandoned with its last caller.
+//!
+//! Callers that get their replies together send their next requests together. So a batch that is due first lets the
+//! runnable tasks join, and the request after a large batch opens the next one.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -75,6 +78,8 @@ struct Lane(Mutex<LaneState>);
 struct LaneState {
     /// The number of requests in flight.
     in_flight: usize,
+    /// Whether the last batch had more than [`LONE_REQUESTS`], and has not failed.
+    is_busy: bool,
     /// The batch that accepts further requests.
     open: Option<OpenBatch>,
     suspended_until: Option<Instant>,
@@ -116,7 +121,7 @@ impl Batcher {
         let joined = state.open.take().and_then(|open| Some((open.sending.as_ref()?.upgrade()?, open)));
         let (sending, mut open) = match joined {
             Some(joined) => joined,
-            None if state.in_flight < LONE_REQUESTS
+            None if (state.in_flight < LONE_REQUESTS && !state.is_busy)
                 || state.suspended_until.is_some_and(|end| Instant::now() < end) =>
             {
                 state.in_flight += 1;
@@ -165,21 +170,38 @@ impl Lane {
         gathered: Arc<Gathered>,
         send: impl FnOnce(Vec<Request>) -> F,
     ) -> Arc<Outcome> {
-        let _ = tokio::time::timeout(MAX_DELAY, gathered.is_due.notified()).await;
+        let _ = tokio::time::timeout(MAX_DELAY, gathered.complete()).await;
         let requests = {
             let mut state = self.lock();
             state.open.take_if(|open| Arc::ptr_eq(&open.gathered, &gathered));
             let requests = std::mem::take(&mut *gathered.requests.lock().unpoisoned());
             state.in_flight += requests.len();
+            state.is_busy = requests.len() > LONE_REQUESTS;
             requests
         };
         let _in_flight = InFlight { lane: self.clone(), requests: requests.len() };
         let outcome = send(requests).await;
         // A router may also drop batches, because its access rules cover only the keys of objects.
         if matches!(outcome, Outcome::Unsupported | Outcome::Unknown) {
-            self.lock().suspended_until = Some(Instant::now() + SUSPENSION);
+            let mut state = self.lock();
+            (state.suspended_until, state.is_busy) = (Some(Instant::now() + SUSPENSION), false);
         }
         Arc::new(outcome)
+    }
+}
+
+impl Gathered {
+    /// Waits until the batch is due and has stopped growing.
+    async fn complete(&self) {
+        self.is_due.notified().await;
+        let count = || self.requests.lock().unpoisoned().len();
+        loop {
+            let before = count();
+            tokio::task::yield_now().await;
+            if count() == before {
+                return;
+            }
+        }
     }
 }
 
@@ -204,5 +226,45 @@ impl Drop for InFlight {
 impl fmt::Debug for Lane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lane").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes a request, and records the size of what it sends: 0 for an ordinary query.
+    async fn call(batcher: Arc<Batcher>, sent: Arc<Mutex<Vec<usize>>>) {
+        let destination = Destination {
+            plane: Plane::Command,
+            collection: CollectionName::parse("c").unwrap(),
+            partition: Partition(0),
+            is_for_node: true,
+            pattern: None,
+        };
+        let request =
+            || Request { key: "k".parse().unwrap(), parameters: String::new(), body: Default::default() };
+        let send = move |requests: Vec<Request>| async move {
+            sent.lock().unwrap().push(requests.len());
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            Outcome::Answered(Vec::new())
+        };
+        match batcher.submit(&destination, request, || send.clone()) {
+            Turn::Alone(_in_flight) => drop(send(Vec::new()).await),
+            Turn::Batched(sending, _) => drop(sending.await),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_run_together_share_one_batch_and_a_lone_one_never_waits() {
+        let (batcher, sent) = (Arc::<Batcher>::default(), Arc::<Mutex<Vec<usize>>>::default());
+        for (callers, expected) in [(20, &[0, 0, 18][..]), (20, &[20]), (1, &[1]), (1, &[0])] {
+            let start = tokio::time::Instant::now();
+            tokio::task::JoinSet::from_iter((0..callers).map(|_| call(batcher.clone(), sent.clone())))
+                .join_all()
+                .await;
+            assert_eq!(std::mem::take(&mut *sent.lock().unwrap()), expected);
+            assert_eq!(start.elapsed(), Duration::from_millis(1));
+        }
     }
 }

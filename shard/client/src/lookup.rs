@@ -93,7 +93,7 @@ impl GridClient {
         let known = self.lock().get(collection).filter(|(fetched, _)| fetched.elapsed() < max_age).cloned();
         match known {
             Some((_, meta)) => Ok(meta),
-            None => self.meta(collection).await,
+            None => Box::pin(self.meta(collection)).await,
         }
     }
 

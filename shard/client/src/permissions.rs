@@ -67,7 +67,7 @@ impl Permissions {
         match known {
             Known::NotAnswered => None,
             Known::Roles(roles) if allows(&roles, action, key) => None,
-            Known::NotAsked | Known::Roles(_) => self.current_refusal(action, key).await,
+            Known::NotAsked | Known::Roles(_) => Box::pin(self.current_refusal(action, key)).await,
         }
     }
 

@@ -327,7 +327,7 @@ impl GridClient {
         if wait.is_zero() {
             return self.ask_about(target, &question).await;
         }
-        self.with_timeouts(self.options.deadline + wait, self.options.attempt).ask(&question).await
+        Box::pin(self.with_timeouts(self.options.deadline + wait, self.options.attempt).ask(&question)).await
     }
 
     /// Returns a clone with another deadline and another timeout per attempt.
