@@ -128,7 +128,8 @@ fn a_power_loss_without_a_journal_leaves_the_batches_up_to_a_flush() {
 #[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
 fn kill_repeatedly(is_behind: fn(u64) -> bool, disk: Option<&Ext4>) {
     let dir =
-        tempfile::tempdir_in(disk.map_or(Path::new(env!("CARGO_TARGET_TMPDIR")), |disk| &disk.at)).unwrap();
+        tempfile::tempdir_in(disk.map_or_else(|| Path::new(env!("CARGO_TARGET_TMPDIR")), |disk| &disk.at))
+            .unwrap();
     let path = dir.path().join("store");
     let rounds = child::number("ODGM_KILL_ROUNDS", 5);
     let (mut n, mut checkpoints) = (0, 0);

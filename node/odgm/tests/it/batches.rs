@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::{join_all, try_join_all};
 use odgm::{Code, Collection, GridClient, Login};
 use odgm_harness::{Cluster, DEADLINE, Node, Setup};
-use odgm_shard::object::{ObjectId, partition_of};
+use odgm_shard_protocol::object::{ObjectId, partition_of};
 use odgm_transport::tcp_proxy::TcpProxy;
 use zenoh_ext::{z_deserialize, z_serialize};
 
