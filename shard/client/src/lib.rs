@@ -7,7 +7,7 @@
 //! and would then run the command again, so retries stop well before that. The client learns about the
 //! cluster only through `@meta`. It requires a tokio runtime with the time driver enabled.
 //!
-//! Concurrent calls for one partition are gathered into batches; a lone call is never delayed. A busy client that
+//! Concurrent calls for one node are gathered into batches; a lone call is never delayed. A busy client that
 //! was given several endpoints also connects to each of them, and sends a request to the node that serves it.
 //! Any client with several endpoints [leaves a node](failover) that cannot serve it.
 

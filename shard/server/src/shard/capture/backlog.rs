@@ -253,10 +253,11 @@ impl Backlog {
             Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
         };
         let wildcard = self.wildcards.iter().find(explains).map(|(number, _)| *number);
+        let before = |wildcard: Number| state.held.partition_point(|number| *number < wildcard);
         let released = own
             .map(|at| at + 1)
             .or_else(|| is_superseded.then_some(0))
-            .or_else(|| wildcard.map(|wildcard| state.held.partition_point(|number| *number < wildcard)))
+            .or_else(|| wildcard.filter(|_| change.is_captured).map(before))
             .or_else(|| held.position(is_newer))
             .unwrap_or(state.held.len());
         for number in state.held.drain(..released) {
@@ -395,42 +396,4 @@ impl Backlog {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use odgm_shard_protocol::object::Value;
-
-    use super::super::sample::{Arrival, fingerprint};
-    use super::*;
-    use crate::cluster::capture::{Capture, CaptureSpec};
-    use crate::shard::budget::Budget;
-
-    #[test]
-    fn the_change_of_a_wildcard_keeps_later_samples_although_the_clock_is_behind() {
-        let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
-        let key = capture.stored_key("fleet/door").unwrap();
-        let (mut backlog, budget) = (Backlog::default(), Budget::new(2));
-        let arrival = Arrival { uptime: Duration::from_secs(1), wall: 1 };
-        backlog.add_wildcard(Wildcard {
-            capture: capture.clone(),
-            keys: "fleet/*".try_into().unwrap(),
-            value: None,
-            fingerprint: fingerprint(None),
-            arrival,
-            until: None,
-            after: None,
-            _reservation: Arc::new(budget.reserve(1).unwrap()),
-        });
-        let value = Value { payload: "shut".into(), encoding: String::new(), attachment: None };
-        let sample = HeldSample::new(&capture, key.clone(), Some(value), arrival);
-        backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
-        let change = AppliedChange {
-            key: key.clone(),
-            fingerprint: Some(fingerprint(None)),
-            is_delete: true,
-            time: 2,
-        };
-        backlog.confirm(change, arrival.uptime);
-        assert_eq!(backlog.held_keys().0, [key]);
-    }
-}
+mod tests;

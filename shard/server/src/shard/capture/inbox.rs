@@ -308,6 +308,7 @@ impl CaptureInbox {
             received.backlog.confirm(
                 AppliedChange {
                     key: change.key.clone(),
+                    is_captured: change.is_captured,
                     is_delete: value.is_none(),
                     fingerprint,
                     time: change.time,

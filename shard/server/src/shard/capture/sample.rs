@@ -81,6 +81,8 @@ pub(super) struct AppliedChange {
     pub(super) key: ObjectKey,
     /// `None` if a command is known to have made the change.
     pub(super) fingerprint: Option<u64>,
+    /// Whether a sample is known to have made the change.
+    pub(super) is_captured: bool,
     pub(super) is_delete: bool,
     /// The commit time, NTP64.
     pub(super) time: u64,
@@ -94,6 +96,7 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
             Ok(Some(record)) => changes.push(AppliedChange {
                 key,
                 fingerprint: Some(fingerprint(Some(&record.value))),
+                is_captured: false,
                 is_delete: false,
                 time: record.time,
             }),
@@ -106,6 +109,7 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
     changes.extend(deletes.map(|change| AppliedChange {
         key: change.key,
         fingerprint: None,
+        is_captured: false,
         is_delete: true,
         time: change.time,
     }));
