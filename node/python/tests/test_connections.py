@@ -185,3 +185,17 @@ threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGINT)).start()
         -signal.SIGINT,
         "KeyboardInterrupt",
     )
+
+
+def test_the_exit_waits_until_a_thread_has_released_its_objects(node: Node) -> None:
+    program = """
+import odgm, time
+class Subscriber:
+    def __del__(self):
+        time.sleep(0.5)
+        print("released", flush=True)
+channel = odgm.connect()._client.channel
+channel.spawn("events", lambda held=Subscriber(): channel._closed.wait())
+"""
+    with python(node.endpoint, "-c", program) as process:
+        assert process.communicate(timeout=DEADLINE) == ("released\n", "")

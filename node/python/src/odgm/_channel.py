@@ -167,7 +167,8 @@ class Channel:
             with contextlib.suppress(Closed), self.call():
                 work()
 
-        threading.Thread(target=run, name=f"odgm-{name}", daemon=True).start()
+        # The thread still releases the objects of `work` after the call, and their destructors enter zenoh too.
+        in_background(name, run)
 
     def close(self) -> None:
         if _forked.is_set():
@@ -279,8 +280,8 @@ class Subscription:
 def in_background(name: str, work: Callable[[], None]) -> None:
     """Runs work that may wait for a silent node. Only the exit of the program waits for it."""
     thread = threading.Thread(target=work, name=f"odgm-{name}", daemon=True)
-    thread.start()
     _background.add(thread)
+    thread.start()
 
 
 def _close(session: zenoh.Session) -> None:
@@ -329,7 +330,7 @@ def _close_all() -> None:
         channel.close()
     deadline = time.monotonic() + _EXIT_TIMEOUT
     for thread in threading.enumerate():
-        if thread in _background:
+        if thread in _background and thread.is_alive():
             thread.join(max(deadline - time.monotonic(), 0))
 
 
