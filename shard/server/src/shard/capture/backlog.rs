@@ -237,11 +237,18 @@ impl Backlog {
         let is_superseded = change.fingerprint.is_some_and(|fingerprint| {
             std::iter::from_fn(|| state.superseded.pop_front()).any(|older| older == fingerprint)
         });
+        let explains = |(_, wildcard): &&(Number, Wildcard)| {
+            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
+        };
+        let wildcard = self.wildcards.iter().find(explains).map(|(number, _)| *number);
+        let before = |wildcard: Number| state.held.partition_point(|number| *number < wildcard);
+        let before_wildcard = wildcard.filter(|_| change.is_captured).map(before);
         let mut held = state.held.iter().filter_map(|number| self.samples.get(*number));
         let own = held
             .clone()
             .position(|sample| Some(sample.fingerprint) == change.fingerprint)
-            .filter(|_| !is_superseded);
+            // The samples between a wildcard and a later sample with its value may not be stored yet.
+            .filter(|at| !is_superseded && before_wildcard.is_none_or(|before| *at <= before));
         // A sample in doubt may belong to an earlier change, and then the sample of this one is still on its way.
         let is_received = is_superseded || own.is_some_and(|at| state.held[at] != state.doubted);
         let may_be_delayed = change.fingerprint.is_some() && !change.is_delete;
@@ -249,15 +256,10 @@ impl Backlog {
             let delay = sample.every.filter(|_| may_be_delayed).map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
             sample.arrival.wall.saturating_add(delay) >= change.time
         };
-        let explains = |(_, wildcard): &&(Number, Wildcard)| {
-            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
-        };
-        let wildcard = self.wildcards.iter().find(explains).map(|(number, _)| *number);
-        let before = |wildcard: Number| state.held.partition_point(|number| *number < wildcard);
         let released = own
             .map(|at| at + 1)
             .or_else(|| is_superseded.then_some(0))
-            .or_else(|| wildcard.filter(|_| change.is_captured).map(before))
+            .or(before_wildcard)
             .or_else(|| held.position(is_newer))
             .unwrap_or(state.held.len());
         for number in state.held.drain(..released) {

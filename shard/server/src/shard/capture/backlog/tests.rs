@@ -7,34 +7,46 @@ use super::*;
 use crate::cluster::capture::{Capture, CaptureSpec};
 use crate::shard::budget::Budget;
 
-/// Returns whether a sample that follows a delete with wildcards is held after a delete with a later commit time.
-fn survives_delete(is_captured: bool) -> bool {
+const ARRIVAL: Arrival = Arrival { uptime: Duration::from_secs(1), wall: 1 };
+
+fn value(text: &'static str) -> Value {
+    Value { payload: text.into(), encoding: String::new(), attachment: None }
+}
+
+/// Returns the payloads that are held after a wildcard, `samples` of one key, and a change that equals the wildcard.
+fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bool) -> Vec<bytes::Bytes> {
     let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
     let key = capture.stored_key("fleet/door").unwrap();
-    let (mut backlog, budget) = (Backlog::default(), Budget::new(2));
-    let arrival = Arrival { uptime: Duration::from_secs(1), wall: 1 };
+    let (mut backlog, budget) = (Backlog::default(), Budget::new(8));
+    let (fingerprint, is_delete) = (fingerprint(wildcard.as_ref()), wildcard.is_none());
     backlog.add_wildcard(Wildcard {
         capture: capture.clone(),
         keys: "fleet/*".try_into().unwrap(),
-        value: None,
-        fingerprint: fingerprint(None),
-        arrival,
+        value: wildcard,
+        fingerprint,
+        arrival: ARRIVAL,
         until: None,
         after: None,
         _reservation: Arc::new(budget.reserve(1).unwrap()),
     });
-    let value = Value { payload: "shut".into(), encoding: String::new(), attachment: None };
-    let sample = HeldSample::new(&capture, key.clone(), Some(value), arrival);
-    backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
-    let change = AppliedChange {
-        key: key.clone(),
-        fingerprint: Some(fingerprint(None)),
-        is_captured,
-        is_delete: true,
-        time: 2,
-    };
-    backlog.confirm(change, arrival.uptime);
-    backlog.held_keys().0 == [key]
+    for text in samples {
+        let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), ARRIVAL);
+        backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
+    }
+    let change = AppliedChange { key, fingerprint: Some(fingerprint), is_captured, is_delete, time: 2 };
+    backlog.confirm(change, ARRIVAL.uptime);
+    backlog.samples.all.into_values().map(|(_, sample)| sample.value.unwrap().payload).collect()
+}
+
+/// Returns whether a sample that follows a delete with wildcards is held after a delete with a later commit time.
+fn survives_delete(is_captured: bool) -> bool {
+    held_after(None, &["shut"], is_captured) == ["shut"]
+}
+
+#[test]
+fn the_change_of_a_wildcard_is_not_taken_for_a_later_sample_behind_others() {
+    assert_eq!(held_after(Some(value("shut")), &["open", "shut", "open"], true), ["open", "shut", "open"]);
+    assert_eq!(held_after(Some(value("shut")), &["shut", "open"], true), ["open"]);
 }
 
 #[test]
