@@ -44,6 +44,7 @@ pub(crate) use http::SPARE_CONNECTIONS;
 pub use http::{HttpLimits, HttpOptions};
 pub use layers::{Loaded, SetError, Setting};
 pub use memory::MemoryLimit;
+pub use odgm_shard_protocol::object::Partitioner;
 pub use odgm_shard_protocol::quantity::{Period, PeriodRange, Size};
 pub use odgm_shard_server::cluster::description::Storage;
 pub(crate) use ports::DataAccess;
@@ -83,6 +84,8 @@ pub struct NodeConfig {
     pub captures: BTreeMap<String, Vec<CaptureSpec>>,
     /// The `storage` of those collections by name, unless it is the default.
     pub collection_storage: BTreeMap<String, Storage>,
+    /// The `partition_by` of those collections by name, unless it is the default.
+    pub partition_by: BTreeMap<String, Partitioner>,
 }
 
 impl Default for NodeConfig {
@@ -99,6 +102,7 @@ impl Default for NodeConfig {
             collections: vec![default_collection()],
             captures: BTreeMap::new(),
             collection_storage: BTreeMap::new(),
+            partition_by: BTreeMap::new(),
         }
     }
 }
@@ -114,6 +118,7 @@ impl NodeConfig {
         let mut definition = CollectionDefinition::from(spec.clone());
         definition.capture = self.captures.get(&spec.name).cloned().unwrap_or_default();
         definition.storage = self.collection_storage.get(&spec.name).copied().unwrap_or_default();
+        definition.partition_by = self.partition_by.get(&spec.name).copied().unwrap_or_default();
         definition
     }
 
@@ -160,6 +165,7 @@ impl From<NodeConfig> for Written {
             collections: _,
             captures: _,
             collection_storage: _,
+            partition_by: _,
         } = config;
         Written { node, cluster, zenoh, access, http, storage, raft, limits, collections }
     }
@@ -172,6 +178,8 @@ impl From<Written> for NodeConfig {
         let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
         let chosen = collections.iter().filter(|it| !it.storage.is_default());
         let collection_storage = chosen.map(|it| (it.spec.name.clone(), it.storage)).collect();
+        let grouped = collections.iter().filter(|it| !it.partition_by.is_default());
+        let partition_by = grouped.map(|it| (it.spec.name.clone(), it.partition_by)).collect();
         let collections = collections.into_iter().map(|it| it.spec).collect();
         NodeConfig {
             node,
@@ -185,6 +193,7 @@ impl From<Written> for NodeConfig {
             collections,
             captures,
             collection_storage,
+            partition_by,
         }
     }
 }

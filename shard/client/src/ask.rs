@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::refusal::{former_partition, repartitioning};
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_transport::KeyExpr;
@@ -177,7 +177,8 @@ impl GridClient {
             let former = partition.zip(partitions).filter(|(partition, partitions)| partition >= partitions);
             return refusal.or_else(|| former.map(|(_, partitions)| former_partition(partitions)));
         };
-        let computed = partitions.map(|partitions| partition_of(&object.object, partitions));
+        let computed = partitions
+            .map(|partitions| self.known_partitioner(collection).partition(&object.object, partitions));
         // The metadata may be unavailable, or older or newer than the partition that replied.
         let named = refusal
             .as_ref()

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
@@ -154,6 +154,11 @@ impl GridClient {
     /// Returns the cached number of partitions.
     pub(super) fn known_partitions(&self, collection: &CollectionName) -> Option<u32> {
         self.lock().get(collection).map(|(_, meta)| meta.partitions.max(1))
+    }
+
+    /// Returns the cached `partition_by`.
+    pub(super) fn known_partitioner(&self, collection: &CollectionName) -> Partitioner {
+        self.lock().get(collection).map(|(_, meta)| meta.partitioner()).unwrap_or_default()
     }
 
     /// Returns the connection to the node that serves a partition, and keeps the routes up to date.

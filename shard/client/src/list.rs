@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::ops::Range;
 
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
-use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Cause, Code, cursor};
 
 use super::ordered::Ordered;
@@ -50,6 +50,7 @@ enum Progress {
 /// The part of a list that was returned before the collection was repartitioned.
 #[derive(Debug)]
 struct Returned {
+    partitioner: Partitioner,
     partitions: u32,
     /// The partition in progress, and its last returned key.
     position: (Partition, Option<ObjectKey>),
@@ -58,7 +59,7 @@ struct Returned {
 impl Returned {
     fn contains(&self, key: &ObjectKey) -> bool {
         let (partition, last) = &self.position;
-        (partition_of(&key.object, self.partitions), Some(key)) <= (*partition, last.as_ref())
+        (self.partitioner.partition(&key.object, self.partitions), Some(key)) <= (*partition, last.as_ref())
     }
 }
 
@@ -241,7 +242,8 @@ impl Lister<'_> {
             }
             (Some(Progress::InTurn(remaining, cursor)), None) => {
                 let position = (Partition(remaining.start), cursor.as_deref().and_then(cursor::decode));
-                self.returned.push(Returned { partitions: self.partitions, position });
+                let partitioner = self.pages.client.known_partitioner(&self.pages.selected.collection);
+                self.returned.push(Returned { partitioner, partitions: self.partitions, position });
                 Progress::InTurn(0..partitions, None)
             }
             (None, _) => return Err(cause),

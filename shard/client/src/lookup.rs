@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, parameters};
 use odgm_transport::session::Sample;
 use serde::Deserialize;
@@ -66,7 +66,7 @@ impl GridClient {
     /// # Errors
     /// As [`GridClient::meta`].
     pub async fn partition(&self, collection: &CollectionName, object: &ObjectId) -> Result<Partition> {
-        Ok(partition_of(object, self.partitions(collection).await?))
+        Ok(self.recent_meta(collection, Duration::MAX).await?.partition(object))
     }
 
     /// Returns the number of partitions, at least 1. Queries `@meta` once per collection.

@@ -1,6 +1,7 @@
 //! The metadata that `@meta` reports.
 
 use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::object::{ObjectId, Partition, Partitioner};
 use serde::{Deserialize, Serialize};
 
 /// The metadata of a collection, as reported by `@meta`.
@@ -18,6 +19,18 @@ pub struct CollectionMeta {
     pub incarnation: String,
     /// The replicas and the serving node of each partition.
     pub shards: Vec<ShardMeta>,
+}
+
+impl CollectionMeta {
+    /// Returns the `partition_by` of the collection.
+    pub fn partitioner(&self) -> Partitioner {
+        Partitioner::of_hash(&self.hash)
+    }
+
+    /// Returns the partition that owns an object.
+    pub fn partition(&self, object: &ObjectId) -> Partition {
+        self.partitioner().partition(object, self.partitions)
+    }
 }
 
 /// The metadata of a partition, as reported by `@meta`.

@@ -120,6 +120,8 @@ impl Pages {
         given.push(("end", "1"));
         given.extend(cursor.map(|cursor| ("cursor", cursor)));
         given.extend(consistency.parameter());
+        let separator = client.known_partitioner(collection).to_string();
+        given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
         let (filter, timeout) =
             (self.filter.to_string(), duration_text(client.options.deadline.min(MAX_TIMEOUT)));
         given.extend((!self.filter.is_empty()).then_some(("where", filter.as_str())));

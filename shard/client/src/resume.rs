@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, End, PartitionChunk, Refusal};
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
@@ -201,7 +201,7 @@ impl Resumed<'_> {
         let object = pattern.split('/').next().and_then(|object| ObjectId::parse(object).ok());
         let partitions = match (partition, &object) {
             (Some(partition), _) => vec![*partition],
-            (None, Some(object)) => vec![partition_of(object, self.meta.partitions)],
+            (None, Some(object)) => vec![self.meta.partition(object)],
             (None, None) => (0..self.meta.partitions).map(Partition).collect(),
         };
         self.live.monitored = self.pages.client.monitor(collection, pattern, &partitions);
@@ -394,7 +394,7 @@ impl Resumed<'_> {
         }
         self.track_partitions(self.start);
         for (key, version) in known {
-            if let Some(track) = self.tracks.get_mut(&partition_of(&key.object, self.meta.partitions)) {
+            if let Some(track) = self.tracks.get_mut(&self.meta.partition(&key.object)) {
                 track.add_known(key, version);
             }
         }

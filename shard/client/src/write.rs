@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::Condition;
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::encode::condition_parameter;
 use odgm_shard_protocol::protocol::limits::check_encoding;
 use odgm_shard_protocol::protocol::parameters::duration_text;
@@ -266,13 +266,14 @@ impl GridClient {
             done => return done,
         };
         // Follow a repartition, if the caller chose the right partition of the earlier layout.
-        let object = first_object(&payload)
-            .filter(|object| before.is_some_and(|it| partition_of(object, it) == partition));
+        let object = first_object(&payload).filter(|object| {
+            before.is_some_and(|it| self.known_partitioner(collection).partition(object, it) == partition)
+        });
         let Some((object, now)) = object.zip(self.known_partitions(collection)) else { return Err(first) };
         if Some(now) == before {
             return Err(first);
         }
-        send(partition_of(&object, now))
+        send(self.known_partitioner(collection).partition(&object, now))
             .await
             .map_err(|error| if error.is_misdirected() { first } else { error })
     }

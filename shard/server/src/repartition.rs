@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::tracker::ChangeTracker;
-use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::ShardAddress;
 
 use crate::replication::{MaintainedBy, ShardState};
@@ -35,6 +35,7 @@ pub struct Source {
     tracker: Arc<ChangeTracker>,
     partition: Partition,
     partitions: u32,
+    partitioner: Partitioner,
     session: u64,
     /// The number of the next handoff to each new partition.
     numbers: BTreeMap<Partition, u64>,
@@ -100,6 +101,7 @@ impl Source {
             tracker,
             partition: old.partition,
             partitions,
+            partitioner: Partitioner::default(),
             session,
             numbers,
             scan: Scan::NotStarted,
@@ -107,6 +109,13 @@ impl Source {
             next_outcome: 0,
             announced: None,
         }
+    }
+
+    /// Sets the `partition_by` of the collection.
+    #[must_use]
+    pub fn partitioned_by(mut self, partitioner: Partitioner) -> Self {
+        self.partitioner = partitioner;
+        self
     }
 
     /// Returns the number of keys that the scan has passed.
@@ -216,7 +225,10 @@ impl Source {
     ) -> Vec<(Partition, Handoff)> {
         let mut parts: BTreeMap<Partition, Vec<MovedKey>> = BTreeMap::new();
         for moved in keys {
-            parts.entry(partition_of(&moved.key.object, self.partitions)).or_default().push(moved);
+            parts
+                .entry(self.partitioner.partition(&moved.key.object, self.partitions))
+                .or_default()
+                .push(moved);
         }
         let is_ordered = self.state.capabilities().maintained_by == MaintainedBy::ServingReplica;
         let clock = is_ordered.then_some((counters.log_time, counters.commit_time));
@@ -292,6 +304,19 @@ pub struct AdoptedKeys {
 /// # Errors
 /// Fails if the data layer fails, or the partition is no longer being filled.
 pub fn keys_of(view: &ObjectView, old: (Partition, u32), after: Option<&ObjectKey>) -> Result<AdoptedKeys> {
+    partitioned_keys_of(view, Partitioner::default(), old, after)
+}
+
+/// Like [`keys_of`], with the `partition_by` of the collection.
+///
+/// # Errors
+/// See [`keys_of`].
+pub fn partitioned_keys_of(
+    view: &ObjectView,
+    partitioner: Partitioner,
+    old: (Partition, u32),
+    after: Option<&ObjectKey>,
+) -> Result<AdoptedKeys> {
     if view.gate().mode != Mode::Filling {
         return Err(Error::Busy("the partition is not being filled"));
     }
@@ -299,7 +324,7 @@ pub fn keys_of(view: &ObjectView, old: (Partition, u32), after: Option<&ObjectKe
     let keys = view.list(&all, after).take(SCANNED_KEYS).map(|row| row.map(|(key, _)| key));
     let mut keys = keys.collect::<Result<Vec<_>>>()?;
     let next = keys.last().filter(|_| keys.len() == SCANNED_KEYS).cloned();
-    keys.retain(|key| partition_of(&key.object, old.1) == old.0);
+    keys.retain(|key| partitioner.partition(&key.object, old.1) == old.0);
     Ok(AdoptedKeys { keys, next })
 }
 

@@ -62,7 +62,7 @@ pub(crate) use handover::DRAIN;
 pub use quota::Quota;
 pub use succession::Departure;
 
-use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Keys, ReplyEncoder, ShardAddress};
 
 use self::declarations::KeyDeclarations;
@@ -151,11 +151,19 @@ impl<R: Runtime> ObjectShard<R> {
     /// # Errors
     /// Fails if `root` is not a valid key expression.
     pub fn start(parts: ShardParts) -> Result<Arc<Self>> {
+        Self::start_partitioned(parts, Partitioner::default())
+    }
+
+    /// Like [`ObjectShard::start`], with the `partition_by` of the collection.
+    ///
+    /// # Errors
+    /// See [`ObjectShard::start`].
+    pub fn start_partitioned(parts: ShardParts, partitioner: Partitioner) -> Result<Arc<Self>> {
         let ShardParts { collection, partition, partitions, state, events, session, .. } = parts;
         let metrics = Arc::new(ShardMetrics::new(&collection, partition));
         let keys = Keys::new(&parts.root).map_err(|refused| Error::Invalid(refused.to_string()))?;
         let shard = ShardAddress { collection, partition, partitions };
-        let encoder = ReplyEncoder::new(keys, shard, parts.incarnation);
+        let encoder = ReplyEncoder::new(keys.partitioned_by(partitioner), shard, parts.incarnation);
         let numbers = state.capabilities().object_numbers;
         let encoder = Arc::new(if numbers { encoder } else { encoder.without_object_numbers() });
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
@@ -233,6 +241,11 @@ impl<R: Runtime> ObjectShard<R> {
             answers,
             formats,
         }))
+    }
+
+    /// Returns the `partition_by` of the collection.
+    pub fn partitioner(&self) -> Partitioner {
+        self.encoder.keys().partitioner()
     }
 
     /// Returns the underlying replica.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use odgm_shard_protocol::object::Partitioner;
 use odgm_transport::link::Incoming;
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::AsyncRuntime;
@@ -47,6 +48,18 @@ pub fn raft_shard(
 #[inline(never)]
 pub fn object_shard(parts: ShardParts) -> Result<Arc<ObjectShard<CoreRuntime>>> {
     ObjectShard::start(parts)
+}
+
+/// Calls [`ObjectShard::start_partitioned`].
+///
+/// # Errors
+/// See [`ObjectShard::start`].
+#[inline(never)]
+pub fn partitioned_shard(
+    parts: ShardParts,
+    partitioner: Partitioner,
+) -> Result<Arc<ObjectShard<CoreRuntime>>> {
+    ObjectShard::start_partitioned(parts, partitioner)
 }
 
 /// Calls [`ObjectShard::capture`].

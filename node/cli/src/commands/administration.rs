@@ -53,6 +53,7 @@ pub(super) async fn collection(
             name,
             file,
             partitions,
+            partition_by,
             replicas,
             replication,
             storage,
@@ -68,6 +69,7 @@ pub(super) async fn collection(
                     let capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
                     let given = [
                         ("partitions", partitions.map(|n| json!(n))),
+                        ("partition_by", partition_by.map(|separator| json!(separator))),
                         ("replicas", replicas.map(|n| json!(n))),
                         ("replication", replication.map(|kind| json!(kind))),
                         ("storage", storage.map(|storage| json!(storage))),

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use odgm_node_daemon::config::{ConfigError, Document};
 use odgm_shard_client::ClientError;
-use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_protocol::object::{CollectionName, Partitioner};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -16,6 +16,7 @@ use crate::output::Failure;
 pub(super) const ORDER: &[&str] = &[
     "name",
     "partitions",
+    "partition_by",
     "replication",
     "storage",
     "partition",
@@ -63,7 +64,7 @@ fn read<T: DeserializeOwned>(name: &str, source: Option<String>, text: &[u8]) ->
 fn is_status(name: &str, key: &str, value: &Value) -> bool {
     match key {
         "collection" => value == name,
-        "hash" => value == "crc32",
+        "hash" => value.as_str().is_some_and(|hash| Partitioner::of_hash(hash).hash() == hash),
         "shards" => value.is_array(),
         "incarnation" | "rid_window_ms" | "restore" | "repartition" => true,
         "cluster" | "origin" | "role" | "promotions" => true,

@@ -104,7 +104,7 @@ pub(super) async fn create(
 fn stored_reply(description: &CollectionDefinition, incarnation: &str) -> Value {
     let mut described = json!(description);
     described["collection"] = json!(description.spec.name);
-    described["hash"] = json!("crc32");
+    described["hash"] = json!(description.partition_by.hash());
     described["incarnation"] = json!(incarnation);
     described
 }

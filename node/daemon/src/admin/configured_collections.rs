@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Describes the differences between the configuration and the existing collections.
 fn differences(map: &ClusterMap, configured: &[CollectionDefinition]) -> Vec<String> {
     let mut found = Vec::new();
-    for CollectionDefinition { spec, capture, storage, .. } in configured {
+    for CollectionDefinition { spec, capture, storage, partition_by, .. } in configured {
         let Some(present) = map.collections.values().find(|present| present.record.spec.name == spec.name)
         else {
             found.push(format!(
@@ -26,6 +26,7 @@ fn differences(map: &ClusterMap, configured: &[CollectionDefinition]) -> Vec<Str
             ));
             continue;
         };
+        let separator = present.record.partition_by;
         let (present, captured, stored) =
             (&present.record.spec, &present.record.capture, present.record.storage);
         let mut differ = |what: &str, configured: String, exists: String| {
@@ -42,6 +43,7 @@ fn differences(map: &ClusterMap, configured: &[CollectionDefinition]) -> Vec<Str
             differ("replicas", configured.to_string(), present.to_string());
         }
         differ("replication", format!("{:?}", spec.replication), format!("{:?}", present.replication));
+        differ("partition_by", format!("\"{partition_by}\""), format!("\"{separator}\""));
         differ("storage", storage.to_string(), stored.to_string());
         differ("events.enabled", spec.events.enabled.to_string(), present.events.enabled.to_string());
         let retain = |spec: &CollectionSpec| serde_json::to_string(&spec.events.retain).unwrap_or_default();

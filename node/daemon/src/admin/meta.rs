@@ -149,7 +149,7 @@ pub(crate) fn describe(
     let mut description = json!({
         "collection": name.as_str(),
         "partitions": collection.spec.partitions,
-        "hash": "crc32",
+        "hash": collection.partition_by.hash(),
         "replication": collection.spec.replication,
         "incarnation": collection.incarnation,
         "cluster": member.links.cluster(),
@@ -159,6 +159,9 @@ pub(crate) fn describe(
         // the command again.
         "rid_window_ms": u64::try_from(member.config.limits.rid_window.duration().as_millis()).ok(),
     });
+    if !collection.partition_by.is_default() {
+        description["partition_by"] = json!(collection.partition_by);
+    }
     if let Some(standby) = collection.standby {
         (description["role"], description["promotions"]) = (json!(standby.role), json!(standby.promotions));
     }

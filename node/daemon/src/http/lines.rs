@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
 use odgm_shard_client::Reserved;
-use odgm_shard_protocol::object::{Partition, partition_of};
+use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, End, Plane};
 use serde_json::{Value, json};
@@ -56,9 +56,10 @@ pub(super) async fn stream(
     objects: Objects,
     mut parameters: Parameters,
 ) -> Result<Response> {
-    let layout = site.client.meta(&objects.collection).await?.partitions;
+    let meta = site.client.meta(&objects.collection).await?;
+    let layout = meta.partitions;
     let partitions = match (objects.object(), objects.partition) {
-        (Some(object), _) => partition_of(&object, layout).0..partition_of(&object, layout).0 + 1,
+        (Some(object), _) => meta.partition(&object).0..meta.partition(&object).0 + 1,
         (None, Some(Partition(number))) if number < layout => number..number + 1,
         (None, Some(_)) => return Err(former_partition(layout).into()),
         (None, None) if parameters.contains_key("cursor") => {

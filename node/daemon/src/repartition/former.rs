@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Keys, Plane, ShardAddress};
 use odgm_shard_server::cluster::ClusterMap;
@@ -53,14 +53,21 @@ impl FormerPartitions {
             if layout.declared.is_empty() && !old_ones_serve {
                 let former = (partitions..layout.former.0).map(Partition);
                 let address = |partition| ShardAddress { collection: name.clone(), partition, partitions };
-                layout.declared =
-                    former.flat_map(|partition| declare(repartitions, &address(partition))).collect();
+                layout.declared = former
+                    .flat_map(|partition| {
+                        declare(repartitions, &address(partition), collection.record.partition_by)
+                    })
+                    .collect();
             }
         }
     }
 }
 
-fn declare(repartitions: &Repartitions, former: &ShardAddress) -> Vec<Box<dyn Declaration>> {
+fn declare(
+    repartitions: &Repartitions,
+    former: &ShardAddress,
+    partitioner: Partitioner,
+) -> Vec<Box<dyn Declaration>> {
     let Ok(keys) = Keys::new(&repartitions.member.config.cluster.root) else { return Vec::new() };
     let serve = |plane| {
         let key = keys.shard(plane, &former.collection, former.partition);
@@ -69,7 +76,8 @@ fn declare(repartitions: &Repartitions, former: &ShardAddress) -> Vec<Box<dyn De
             if keys.names_partition(plane, query.key.as_str(), &former) {
                 let mut refusal = former_partition(former.partitions);
                 if let Some((.., key)) = keys.parse(plane, query.key.as_str()) {
-                    refusal = refusal.with("partition", partition_of(&key.object, former.partitions).0);
+                    refusal =
+                        refusal.with("partition", partitioner.partition(&key.object, former.partitions).0);
                 }
                 refuse(query, refusal);
             }

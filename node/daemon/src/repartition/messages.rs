@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ObjectKey, Partition, ReplicaId};
 use odgm_shard_server::codec;
-use odgm_shard_server::repartition::{AdoptedKeys, Mark, keys_of};
+use odgm_shard_server::repartition::{AdoptedKeys, Mark, partitioned_keys_of};
 use odgm_shard_server::replication::Role;
 use odgm_shard_server::state::{Gate, Handoff, Outcome, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -121,7 +121,10 @@ async fn handle(member: &Member, request: Request) -> Result<Reply, String> {
             let state = running(group)?.replica.state.clone();
             let barrier = tokio::time::timeout(TRANSFER_TIMEOUT, state.read_barrier()).await;
             barrier.map_err(|_| "the read timed out")?.map_err(|error| error.to_string())?;
-            blocking(move || keys_of(&state.view(), old, after.as_ref())).await.map(Reply::Keys)
+            let partitioner = running(group)?.object.partitioner();
+            blocking(move || partitioned_keys_of(&state.view(), partitioner, old, after.as_ref()))
+                .await
+                .map(Reply::Keys)
         }
         Request::Report(collection) => {
             let replicas = member.shards.all().into_iter().map(|(_, running)| running);

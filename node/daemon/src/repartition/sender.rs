@@ -58,8 +58,11 @@ impl Sender {
     async fn copy(&self) -> Result<Infallible, String> {
         let (state, tracker) = (self.running.replica.state.clone(), self.running.tracker.clone());
         let (old, partitions) = (self.old.clone(), self.target.shards.len() as u32);
-        let mut source =
-            blocking(move || Ok(Source::new(state, tracker, &old, partitions, rand::random()))).await?;
+        let partitioner = self.running.object.partitioner();
+        let mut source = blocking(move || {
+            Ok(Source::new(state, tracker, &old, partitions, rand::random()).partitioned_by(partitioner))
+        })
+        .await?;
         let mut is_first = true;
         loop {
             let scans = &self.repartitions.scans;

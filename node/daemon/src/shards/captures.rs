@@ -18,15 +18,19 @@ pub(super) async fn subscribe(
     map: &ClusterMap,
     wanted: &BTreeMap<GroupId, WantedReplica>,
 ) -> bool {
-    let usable = |spec: &CaptureSpec| {
+    let usable = |spec: &CaptureSpec, partitioner| {
         // The root may have changed since the capture was created.
         let checked = capture::check_root(std::slice::from_ref(spec), &host.member.config.cluster.root);
         checked.inspect_err(|error| tracing::error!(%error, "ignoring a capture")).ok()?;
-        Capture::new(spec).map(Arc::new)
+        let mut capture = Capture::new(spec)?;
+        capture.partitioner = partitioner;
+        Some(Arc::new(capture))
     };
     let captures: BTreeMap<_, Vec<_>> = (map.collections.iter())
         .filter(|(_, collection)| !collection.record.is_restoring())
-        .map(|(name, collection)| (name, collection.record.capture.iter().filter_map(usable).collect()))
+        .map(|(name, it)| {
+            (name, it.record.capture.iter().filter_map(|spec| usable(spec, it.record.partition_by)).collect())
+        })
         .collect();
     // A replica that is moving away may still be serving.
     let is_here = |group| wanted.contains_key(&group) || host.member.shards.get(group).is_some();

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use odgm_shard_protocol::object::{CollectionName, GroupId, Partition};
+use odgm_shard_protocol::object::{CollectionName, GroupId, Partition, Partitioner};
 use odgm_shard_server::cluster::records::replica_incarnation;
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard_server::repartition::ChangeTracker;
@@ -36,6 +36,7 @@ pub(super) struct WantedReplica {
     pub(super) incarnation_bytes: [u8; 16],
     pub(super) replication: Replication,
     pub(super) storage: Storage,
+    pub(super) partition_by: Partitioner,
     pub(super) settings: Settings,
     pub(super) limits: Limits,
     pub(super) tombstones: Duration,
@@ -115,7 +116,7 @@ pub(super) async fn start(
     }
     let settings = watch::Sender::new(wanted.settings.clone());
     let limits = watch::Sender::new(wanted.limits.clone());
-    let object = odgm_shard_server::start::object_shard(ShardParts {
+    let parts = ShardParts {
         root: host.member.config.cluster.root.clone(),
         collection: wanted.collection.clone(),
         partition: wanted.partition,
@@ -128,8 +129,9 @@ pub(super) async fn start(
         state: replica.state.clone(),
         session: host.client.clone(),
         events,
-    })
-    .context("serving the shard")?;
+    };
+    let object = odgm_shard_server::start::partitioned_shard(parts, wanted.partition_by)
+        .context("serving the shard")?;
     object.allow_formats(wanted.formats);
     let stop = host.member.stop.child_token();
     let running = Arc::new(RunningReplica {

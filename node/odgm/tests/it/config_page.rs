@@ -130,7 +130,7 @@ fn the_configuration_page_matches_the_doc_comments() {
     types
         .get_mut("NodeConfig")
         .unwrap()
-        .retain(|section| !["captures", "collection_storage"].contains(&&*section.name));
+        .retain(|section| !["captures", "collection_storage", "partition_by"].contains(&&*section.name));
     let further =
         types.remove("CollectionDefinition").unwrap().into_iter().filter(|part| part.name != "spec");
     types.get_mut("CollectionSpec").unwrap().extend(further);

@@ -66,7 +66,7 @@ def _batches(
     )
     sizes: dict[tuple[str, int], int] = defaultdict(int)
     for position, (key, request) in enumerate(wave):
-        partition = _encode.partition_of(_encode.split_key(key)[0], partitions)
+        partition = client.partition_of(collection, _encode.split_key(key)[0], partitions)
         whole = client.key(plane, collection, partition)
         group = client.permissions.batch_key(whole, key), partition
         encoded = _request(key, request)

@@ -4,6 +4,7 @@ import json
 import math
 import time
 import uuid
+import zlib
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -37,6 +38,7 @@ class Client:
         self._partitions: dict[str, int] = {}
         self._fetched: dict[str, float] = {}
         self._captures: dict[str, list[Capture]] = {}
+        self._separators: dict[str, str | None] = {}
         self._rid_window = 60.0
 
     @property
@@ -52,6 +54,16 @@ class Client:
         is_recent = time.monotonic() - self._fetched.get(collection, 0) <= max_age
         known = self._partitions.get(collection) if is_recent else None
         return known or self.fetch_partitions(collection)
+
+    def partition_of(self, collection: str, object_id: str, partitions: int) -> int:
+        """The metadata of the collection must have been fetched."""
+        separator = self._separators[collection]
+        return zlib.crc32((object_id.partition(separator)[0] if separator else object_id).encode()) % partitions
+
+    def partitions_of(self, collection: str, pattern: str, partitions: int) -> list[int]:
+        """Returns the partitions that can have keys that match a pattern."""
+        first = pattern.partition("/")[0]
+        return list(range(partitions)) if "*" in first else [self.partition_of(collection, first, partitions)]
 
     def captures(self, collection: str, max_age: float = 5.0) -> list[Capture]:
         self.partitions(collection, max_age)
@@ -79,6 +91,7 @@ class Client:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
         self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
         self._captures[collection] = [Capture(capture) for capture in meta.get("capture", ())]
+        self._separators[collection] = meta.get("partition_by")
         self._fetched[collection] = time.monotonic()
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
@@ -90,7 +103,7 @@ class Client:
         partition = (
             target
             if isinstance(target, int)
-            else _encode.partition_of(target, self.partitions(collection))
+            else self.partition_of(collection, target, self.partitions(collection))
         )
         return "/".join(
             chunk

@@ -52,8 +52,8 @@ class Collection:
 
     def partition(self, key: str) -> int:
         """Returns the partition of a key. The keys of a transaction must share one."""
-        return _encode.partition_of(
-            _encode.split_key(key)[0], self._client.partitions(self.name)
+        return self._client.partition_of(
+            self.name, _encode.split_key(key)[0], self._client.partitions(self.name)
         )
 
     def get(self, key: str, *, local: bool = False) -> Item | None:

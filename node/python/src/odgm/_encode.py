@@ -3,7 +3,6 @@
 import json
 import math
 import re
-import zlib
 from collections.abc import Mapping
 from datetime import timedelta
 from urllib.parse import quote
@@ -73,18 +72,6 @@ def pattern(text: str) -> str:
         if "*" not in chunk:
             name(chunk)
     return canonical
-
-
-def partition_of(object_id: str, partitions: int) -> int:
-    return zlib.crc32(object_id.encode()) % partitions
-
-
-def partitions_of(pattern: str, partitions: int) -> list[int]:
-    """Returns the partitions that can have keys that match a pattern."""
-    first = pattern.partition("/")[0]
-    return (
-        list(range(partitions)) if "*" in first else [partition_of(first, partitions)]
-    )
 
 
 def seconds(duration: Duration, what: str) -> float:

@@ -65,7 +65,7 @@ class Follower:
         self._missing = 0
         client.permissions.check("subscribe", self._events_key)
         if lists:
-            first = _encode.partitions_of(self._pattern, self.partitions)[0]
+            first = self._client.partitions_of(self._collection, self._pattern, self.partitions)[0]
             client.permissions.check(
                 "query", client.key("", collection, first, self._pattern)
             )
@@ -73,7 +73,7 @@ class Follower:
         self._subscription = Subscription(client.channel, self._events_key)
 
     def start(self, places: Mapping[int, Place] | None = None) -> None:
-        partitions = _encode.partitions_of(self._pattern, self.partitions)
+        partitions = self._client.partitions_of(self._collection, self._pattern, self.partitions)
         if places is not None and sorted(places) != partitions:
             raise InvalidParameter(
                 "the position belongs to a watch with another pattern"
@@ -306,5 +306,5 @@ class Follower:
             self._client.refresh(self._collection)
         self.start()
         for key, version in known:
-            owner = _encode.partition_of(key.partition("/")[0], partitions)
+            owner = self._client.partition_of(self._collection, key.partition("/")[0], partitions)
             self._tracks[owner].inherit(key, version)

@@ -139,7 +139,7 @@ class Grid:
             capture: Key expressions whose puts and deletes are stored, such as `"fleet/**"`, or descriptions such as
                 `{"keys": "fleet/**", "object_chunks": 2, "ttl": 3600}`.
             exist_ok: Returns an existing collection as it is, instead of raising `Exists`.
-            description: Further fields of the description, such as `events` and `limits`.
+            description: Further fields of the description, such as `partition_by`, `events` and `limits`.
         """
         collection = self.collection(name)
         if isinstance(indexes, Mapping):

@@ -69,7 +69,7 @@ class Listing:
         self._parameters = _parameters(selection)
         # A cached number would omit partitions if the collection was repartitioned.
         self._count = client.fetch_partitions(collection)
-        self._partitions = _encode.partitions_of(self._pattern, self._count)
+        self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
 
     def items(
         self, limit: int | None, page_size: int, *, keys_only: bool
@@ -97,7 +97,7 @@ class Listing:
                             order = key_order(item)
                             reached = (partition, order)
                             if all(
-                                (_encode.partition_of(order[0], count), order) > last
+                                (self._client.partition_of(self._collection, order[0], count), order) > last
                                 for count, last in returned
                             ):
                                 yield item
@@ -125,7 +125,7 @@ class Listing:
     def _follow_repartition(self) -> None:
         """Adopts the present number of partitions. While the nodes switch, it may not have changed yet."""
         self._count = self._client.fetch_partitions(self._collection)
-        self._partitions = _encode.partitions_of(self._pattern, self._count)
+        self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
 
     def _indexed(
         self, partition: int, parameters: Mapping[str, object]

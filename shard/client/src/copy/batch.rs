@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::bulk::Write;
 
 /// Writes whose effect equals that of all added writes in order.
@@ -45,10 +45,10 @@ impl Batch {
     }
 
     /// Returns the writes of each partition of a layout.
-    pub(super) fn split(&self, partitions: u32) -> BTreeMap<Partition, Batch> {
+    pub(super) fn split(&self, partitioner: Partitioner, partitions: u32) -> BTreeMap<Partition, Batch> {
         let mut parts: BTreeMap<Partition, Batch> = BTreeMap::new();
         for (key, (number, write)) in &self.writes {
-            let part = parts.entry(partition_of(&key.object, partitions)).or_default();
+            let part = parts.entry(partitioner.partition(&key.object, partitions)).or_default();
             part.writes.insert(key.clone(), (*number, write.clone()));
             (part.added, part.bytes) = (part.added + 1, part.bytes + write.size());
         }

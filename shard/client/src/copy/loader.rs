@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
+use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::refusal::repartitioning;
 use odgm_shard_protocol::protocol::{Body, Plane, bulk, pack};
@@ -44,6 +44,7 @@ struct Target {
     options: CopyOptions,
     /// The number of lanes.
     partitions: u32,
+    partitioner: Partitioner,
     stored: AtomicU64,
     in_flight: Semaphore,
 }
@@ -64,7 +65,8 @@ impl Loader {
     /// # Errors
     /// As [`GridClient::meta`].
     pub async fn new(client: &GridClient, collection: &CollectionName, options: CopyOptions) -> Result<Self> {
-        let partitions = client.meta(collection).await?.partitions.max(1);
+        let meta = client.meta(collection).await?;
+        let partitions = meta.partitions.max(1);
         let lane = |partition| Lane {
             partition,
             batch: Batch::default(),
@@ -76,6 +78,7 @@ impl Loader {
             collection: collection.clone(),
             options,
             partitions,
+            partitioner: meta.partitioner(),
             stored: 0.into(),
             in_flight: Semaphore::new(IN_FLIGHT),
         };
@@ -113,7 +116,8 @@ impl Loader {
     pub async fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> Result<()> {
         let (partitions, mut object) = (self.lanes.len() as u32, None);
         for write in writes {
-            let lane = &mut self.lanes[partition_of(&write.key.object, partitions).0 as usize];
+            let lane =
+                &mut self.lanes[self.target.partitioner.partition(&write.key.object, partitions).0 as usize];
             let is_next_object = object.replace(write.key.object.clone()).as_ref() != Some(&write.key.object);
             let (keys, bytes) = (lane.batch.len(), lane.batch.bytes());
             let is_full = keys >= lane.pace.keys() || bytes >= self.batch_bytes;
@@ -176,7 +180,7 @@ impl Target {
         let mut retry = Retry::copy(self.options.max_outage);
         'layouts: loop {
             let partitions = self.client.known_partitions(&self.collection).unwrap_or(self.partitions);
-            let split = (partitions != self.partitions).then(|| batch.split(partitions));
+            let split = (partitions != self.partitions).then(|| batch.split(self.partitioner, partitions));
             let whole = split.is_none().then_some((&lane, batch));
             for (partition, part) in split.iter().flatten().chain(whole) {
                 match self.store(*partition, part, None).await {

@@ -166,6 +166,7 @@ impl GroupId {
 }
 
 /// Returns the partition that owns an object: CRC-32 (IEEE) of the id's bytes, modulo the partition count.
+/// A collection with `partition_by` needs its [`Partitioner`](super::Partitioner) instead.
 ///
 /// ```
 /// # use odgm_shard_protocol::object::{ObjectId, Partition, partition_of};

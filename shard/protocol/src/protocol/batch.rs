@@ -19,7 +19,7 @@ use super::pack::put_key;
 use super::parameters::{ParameterParser, shown};
 use super::refusal::{Code, Refusal};
 use super::serialized::{Rest, put_length, put_sequence};
-use crate::object::{ObjectKey, Partition, partition_of};
+use crate::object::{ObjectKey, Partition};
 
 /// Maximum number of requests in a batch.
 pub const MAX_REQUESTS: usize = 1024;
@@ -144,8 +144,11 @@ pub fn parse_with_partitions(
             return Err(Refusal::new(Code::Forbidden, message).with("request", index));
         }
         reply_key.get_or_insert_with(|| key_in(shard.partition));
-        let owner =
-            if is_for_node { partition_of(&object.object, shard.partitions) } else { shard.partition };
+        let owner = if is_for_node {
+            keys.partitioner().partition(&object.object, shard.partitions)
+        } else {
+            shard.partition
+        };
         owners.push(owner);
         requests.push((key_in(owner), parameters.to_owned(), body));
     }

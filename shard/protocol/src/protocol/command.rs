@@ -112,10 +112,10 @@ pub fn command(
             let (is_packed, payload) = (parser.flag("pack")?, body.payload.unwrap_or_default());
             restoring = parser.flag("restoring")?;
             if is_packed {
-                packed(parser, || txn::parse_packed(&payload, shard, value_limit))?
+                packed(parser, || txn::parse_packed(&payload, shard, keys.partitioner(), value_limit))?
             } else {
                 parser.finish("op=txn")?;
-                txn::parse(&payload, shard, value_limit)?
+                txn::parse(&payload, shard, keys.partitioner(), value_limit)?
             }
         }
         ("lock", CommandTarget::Key(_)) => return Err(Refusal::key("a lock is an object, not an entry")),

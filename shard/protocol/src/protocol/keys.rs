@@ -19,8 +19,7 @@ use super::parameters::shown;
 use super::refusal::{Code, Refusal};
 use super::wildcards::{advance, is_wild};
 use crate::model::Selection;
-use crate::object::id::owner_of;
-use crate::object::{CollectionName, EntryName, ObjectId, ObjectKey, Partition};
+use crate::object::{CollectionName, EntryName, ObjectId, ObjectKey, Partition, Partitioner};
 
 /// Initial buffer capacity; most keys are shorter.
 const KEY_BYTES: usize = 128;
@@ -120,6 +119,7 @@ impl std::fmt::Display for PartitionChunk {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keys {
     root: String,
+    partitioner: Partitioner,
 }
 
 impl Keys {
@@ -137,10 +137,30 @@ impl Keys {
         }
         let wild = root.contains(['*', '$']);
         match KeyExpr::try_from(root) {
-            Ok(_) if !wild => Ok(Keys { root: root.to_owned() }),
+            Ok(_) if !wild => Ok(Keys { root: root.to_owned(), partitioner: Partitioner::default() }),
             _ => {
                 Err(Refusal::key(format!("root {} must be chunks joined by /, without * $ ? #", shown(root))))
             }
+        }
+    }
+
+    /// Returns a parser for the keys of a collection with `partition_by`.
+    #[must_use]
+    pub fn partitioned_by(self, partitioner: Partitioner) -> Self {
+        Keys { partitioner, ..self }
+    }
+
+    /// Returns how the parser assigns objects to partitions.
+    pub fn partitioner(&self) -> Partitioner {
+        self.partitioner
+    }
+
+    /// Refuses a pattern for one object of another partition. A client that ignores `partition_by` would take the
+    /// empty result for the truth.
+    pub(super) fn check_owner(&self, selection: &Selection, shard: &ShardAddress) -> Result<(), Refusal> {
+        match selection.object().filter(|_| !self.partitioner.is_default()) {
+            Some(object) => owned_key(&[object], shard, self.partitioner, true).map(drop),
+            None => Ok(()),
         }
     }
 
@@ -316,7 +336,7 @@ impl Keys {
             && !path.iter().any(|chunk| is_wild(chunk))
         {
             let names_partition = self.names_partition(plane, key, shard);
-            let owned = owned_key(path, shard, names_partition)?;
+            let owned = owned_key(path, shard, self.partitioner, names_partition)?;
             return Ok(owned.map(DataQuery::Concrete));
         }
         Ok(Some(DataQuery::Wildcard(Selection::new(paths))))
@@ -365,7 +385,7 @@ impl Keys {
             [] if plane == Plane::Command => {
                 Err(Refusal::key("a transaction or claim needs a concrete partition"))
             }
-            path => Ok(owned_key(path, shard, names_partition)?.map(CommandTarget::Key)),
+            path => Ok(owned_key(path, shard, self.partitioner, names_partition)?.map(CommandTarget::Key)),
         }
     }
 
@@ -391,9 +411,10 @@ impl Keys {
 fn owned_key(
     path: &[&str],
     shard: &ShardAddress,
+    partitioner: Partitioner,
     names_partition: bool,
 ) -> Result<Option<ObjectKey>, Refusal> {
-    let owner = path.first().map(|object| owner_of(object, shard.partitions));
+    let owner = path.first().map(|object| partitioner.owner(object, shard.partitions));
     // This also applies to invalid keys, so that only one partition sends a refusal.
     if !names_partition && owner.is_some_and(|owner| owner != shard.partition) {
         return Ok(None);

@@ -110,11 +110,24 @@ pub fn read(
     let Some(query) = keys.data_query(plane, key, shard)? else { return Ok(None) };
     let mut parser = ParameterParser::new(parameters)?;
     let parameters = read_parameters(&mut parser)?;
+    let partition_by = parser.text("partition_by").unwrap_or_default();
     parser.finish("a read")?;
     let has_cursor = parameters.after.is_some() || parameters.find.iter().any(|find| find.after.is_some());
     let names_partition = keys.names_partition(plane, key, shard);
     if !names_partition && (has_cursor || parameters.incarnation.is_some()) {
         return Err(Refusal::parameter("cursor and incarnation need a concrete partition"));
+    }
+    if partition_by != keys.partitioner().to_string() {
+        // A mirror of an earlier version would compare the view with the wrong partition of its target.
+        if parameters.view.is_some() || !partition_by.is_empty() {
+            return Err(Refusal::parameter(format!(
+                "the collection has partition_by \"{}\", which this list must repeat; upgrade the client",
+                keys.partitioner()
+            )));
+        }
+        if let (DataQuery::Wildcard(selection), true) = (&query, names_partition) {
+            keys.check_owner(selection, shard)?;
+        }
     }
     if plane == Plane::Near {
         if !names_partition {
@@ -274,6 +287,9 @@ pub fn replay(
         DataQuery::Concrete(key) => Selection::key(&key),
         DataQuery::Wildcard(selection) => selection,
     };
+    if keys.names_partition(Plane::Event, key, shard) {
+        keys.check_owner(&selection, shard)?;
+    }
     Ok(Some(ReplayRequest { selection, from, from_now, limit, packed, end, timeout, incarnation }))
 }
 

@@ -21,7 +21,7 @@ use super::limits::{check_encoding, within};
 use super::parameters::{DURATION, duration, millis, shown, ttl_or_none_text};
 use super::refusal::Refusal;
 use crate::model::{Check, CheckKind, Operation, Step, patch};
-use crate::object::{EntryName, ObjectId, ObjectKey, Value, partition_of};
+use crate::object::{EntryName, ObjectId, ObjectKey, Partitioner, Value};
 use crate::text;
 
 /// Standard alphabet; padding is written, but optional when reading.
@@ -43,9 +43,14 @@ const _: () = assert!((json::MAX_PARTS * PART_BYTES) as u64 >= TXN_BYTES);
 /// # Errors
 /// `INVALID_PARAMETER` for invalid JSON or a key touched twice in a branch; `INVALID_KEY`, `WRONG_PARTITION`,
 /// `TOO_LARGE`.
-pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<Operation, Refusal> {
+pub(crate) fn parse(
+    payload: &[u8],
+    shard: &ShardAddress,
+    partitioner: Partitioner,
+    limit: u64,
+) -> Result<Operation, Refusal> {
     let json = read(payload).map_err(|problem| Refusal::parameter(format!("the transaction {problem}")))?;
-    let parser = Parser { shard, limit };
+    let parser = Parser { shard, partitioner, limit };
     let checks: Vec<Check> =
         json.checks.into_iter().map(|check| parser.check(check.0)).collect::<Result<_, _>>()?;
     let then = parser.branch("then", json.then)?;
@@ -60,12 +65,17 @@ pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<
 ///
 /// # Errors
 /// As [`parse`].
-pub(crate) fn parse_packed(payload: &Bytes, shard: &ShardAddress, limit: u64) -> Result<Vec<Step>, Refusal> {
+pub(crate) fn parse_packed(
+    payload: &Bytes,
+    shard: &ShardAddress,
+    partitioner: Partitioner,
+    limit: u64,
+) -> Result<Vec<Step>, Refusal> {
     within("the transaction", payload.len(), TXN_BYTES)?;
     let malformed =
         || Refusal::parameter(format!("the payload is not a pack of up to {} writes", bulk::MAX_WRITES));
     let step = |bulk::Write { key, value, expiry_ms }| {
-        Parser { shard, limit }.check_owner(&key.object)?;
+        Parser { shard, partitioner, limit }.check_owner(&key.object)?;
         let Some(value) = value else { return Ok(Step::Delete { key }) };
         let largest = value.payload.len().max(value.attachment.as_ref().map_or(0, Bytes::len));
         if largest as u64 > limit {
@@ -96,6 +106,7 @@ pub fn check_transaction(payload: &[u8]) -> Result<(), String> {
 
 struct Parser<'a> {
     shard: &'a ShardAddress,
+    partitioner: Partitioner,
     limit: u64,
 }
 
@@ -108,7 +119,7 @@ impl Parser<'_> {
     }
 
     fn check_owner(&self, object: &ObjectId) -> Result<(), Refusal> {
-        let owner = partition_of(object, self.shard.partitions);
+        let owner = self.partitioner.partition(object, self.shard.partitions);
         if owner != self.shard.partition {
             return Err(wrong_partition(object, owner).with("object", object.as_str()));
         }

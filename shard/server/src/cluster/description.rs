@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use odgm_shard_protocol::object::Partitioner;
 use serde::{Deserialize, Serialize};
 
 use super::capture::CaptureSpec;
@@ -48,6 +49,8 @@ pub struct CollectionDefinition {
     pub capture: Vec<CaptureSpec>,
     /// Where the objects are kept.
     pub storage: Storage,
+    /// A character such as `:`. Ids that are equal up to its first occurrence share a partition.
+    pub partition_by: Partitioner,
 }
 
 impl From<CollectionSpec> for CollectionDefinition {
@@ -58,7 +61,12 @@ impl From<CollectionSpec> for CollectionDefinition {
 
 impl From<CollectionDescription> for CollectionDefinition {
     fn from(CollectionDescription { spec, capture }: CollectionDescription) -> Self {
-        CollectionDefinition { spec, capture, storage: Storage::default() }
+        CollectionDefinition {
+            spec,
+            capture,
+            storage: Storage::default(),
+            partition_by: Partitioner::default(),
+        }
     }
 }
 
@@ -108,6 +116,8 @@ struct Fields {
     capture: Vec<CaptureSpec>,
     #[serde(default, skip_serializing_if = "Storage::is_default")]
     storage: Storage,
+    #[serde(default, skip_serializing_if = "Partitioner::is_default")]
+    partition_by: Partitioner,
 }
 
 impl From<Fields> for CollectionDefinition {
@@ -116,12 +126,17 @@ impl From<Fields> for CollectionDefinition {
             fields;
         let spec =
             CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits };
-        CollectionDefinition { spec, capture: fields.capture, storage: fields.storage }
+        CollectionDefinition {
+            spec,
+            capture: fields.capture,
+            storage: fields.storage,
+            partition_by: fields.partition_by,
+        }
     }
 }
 
 impl From<CollectionDefinition> for Fields {
-    fn from(CollectionDefinition { spec, capture, storage }: CollectionDefinition) -> Self {
+    fn from(CollectionDefinition { spec, capture, storage, partition_by }: CollectionDefinition) -> Self {
         let CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits } =
             spec;
         Fields {
@@ -135,6 +150,7 @@ impl From<CollectionDefinition> for Fields {
             limits,
             capture,
             storage,
+            partition_by,
         }
     }
 }
@@ -153,6 +169,7 @@ pub struct UpdateBody {
     limits: Option<LimitsSpec>,
     capture: Option<Vec<CaptureSpec>>,
     storage: Option<Storage>,
+    partition_by: Option<Partitioner>,
 }
 
 impl UpdateBody {
@@ -188,6 +205,12 @@ impl UpdateBody {
     /// # Errors
     /// Names the setting that differs.
     pub fn check(&self, current: &CollectionDefinition) -> Result<(), SpecError> {
+        if self.partition_by.is_some_and(|partition_by| partition_by != current.partition_by) {
+            return Err(SpecError::Invalid(format!(
+                "partition_by is fixed at creation, and is \"{}\"",
+                current.partition_by
+            )));
+        }
         match self.storage.is_none_or(|storage| storage == current.storage) {
             true => Ok(()),
             false => {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// | 3 | combined rows in the data of partitions |
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
-/// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, data without a journal, and captured samples and mirrored writes in the log |
+/// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, `partition_by`, series, data without a journal, and captured samples and mirrored writes in the log |
 pub const FORMATS: u32 = MARKED_LOCKS;
 
 /// The first [`FORMATS`] with combined rows.

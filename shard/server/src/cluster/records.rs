@@ -11,7 +11,9 @@
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::CollectionRole;
-use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ObjectId, ObjectKey, ReplicaId, Value};
+use odgm_shard_protocol::object::{
+    CollectionName, GroupId, NodeId, ObjectId, ObjectKey, Partitioner, ReplicaId, Value,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -115,6 +117,9 @@ pub struct CollectionRecord {
     /// Where the objects are kept.
     #[serde(default, skip_serializing_if = "Storage::is_default")]
     pub storage: Storage,
+    /// The part of an id that selects its partition.
+    #[serde(default, skip_serializing_if = "Partitioner::is_default")]
+    pub partition_by: Partitioner,
 }
 
 /// The part of a collection in a failover between clusters.
@@ -180,7 +185,12 @@ impl CollectionRecord {
 
     /// Returns the settings from which the collection can be created again.
     pub fn definition(&self) -> CollectionDefinition {
-        CollectionDefinition { spec: self.spec.clone(), capture: self.capture.clone(), storage: self.storage }
+        CollectionDefinition {
+            spec: self.spec.clone(),
+            capture: self.capture.clone(),
+            storage: self.storage,
+            partition_by: self.partition_by,
+        }
     }
 
     /// Returns whether the collection is being restored.

@@ -95,7 +95,7 @@ pub fn create_defined(
 
 pub(super) fn create(
     map: &ClusterMap,
-    CollectionDefinition { spec, capture, storage }: &CollectionDefinition,
+    CollectionDefinition { spec, capture, storage, partition_by }: &CollectionDefinition,
     incarnation: [u8; 16],
     replicas_per_node: usize,
     restore: Option<RestoreRecord>,
@@ -107,6 +107,9 @@ pub(super) fn create(
     all_read(map, spec)?;
     if !storage.is_default() {
         formats::require(map, MARKED_LOCKS, "storage: memory")?;
+    }
+    if !partition_by.is_default() {
+        formats::require(map, MARKED_LOCKS, "partition_by")?;
     }
     let capture = claim_keys(map, &name, capture)?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
@@ -127,6 +130,7 @@ pub(super) fn create(
         origin: None,
         standby: None,
         storage: *storage,
+        partition_by: *partition_by,
     };
     Ok(txn(
         vec![

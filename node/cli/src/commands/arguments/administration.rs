@@ -17,11 +17,14 @@ pub enum Collection {
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the full description, in JSON or YAML; - reads stdin.
-        #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication", "storage", "capture", "index"])]
+        #[arg(long, conflicts_with_all = ["partitions", "partition_by", "replicas", "replication", "storage", "capture", "index"])]
         file: Option<PathBuf>,
         /// Number of partitions. `odgm collection repartition` changes it later.
         #[arg(long)]
         partitions: Option<u32>,
+        /// Keep the ids that are equal up to this character, such as :, in one partition.
+        #[arg(long, value_name = "CHARACTER")]
+        partition_by: Option<String>,
         /// Number of replicas per partition.
         #[arg(long)]
         replicas: Option<u32>,

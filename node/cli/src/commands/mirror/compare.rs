@@ -8,7 +8,7 @@ use std::hash::Hash;
 
 use odgm_shard_client::copy::{Reader, Write};
 use odgm_shard_client::{Found, Listed, Lister};
-use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::end::{End, next_page};
@@ -83,8 +83,8 @@ pub(super) struct Present {
 /// The keys in one target partition that belong to one source partition.
 struct Cursor {
     pages: Pages,
-    /// The source partition, and the number of source partitions.
-    owner: (Partition, u32),
+    /// The source partition, the number of source partitions, and their `partition_by`.
+    owner: (Partition, u32, Partitioner),
     keys: VecDeque<(ObjectKey, Content)>,
 }
 
@@ -112,10 +112,12 @@ pub(super) enum Reading {
 impl Present {
     /// Selects the keys that belong to a partition of the source.
     pub(super) fn of_partition(source: &End, target: &End, partition: Partition, reading: Reading) -> Self {
-        // Both sides take the remainder of the same hash, so the remainders agree modulo the common divisor.
+        // If both sides take the remainder of the same hash, the remainders agree modulo the common divisor.
         let (sources, targets) = (source.partitions(), target.partitions());
+        let partitioner = source.identity.meta.partitioner();
+        let greatest = if partitioner == target.identity.meta.partitioner() { sources } else { 1 };
         let divisor =
-            (1..=sources).rfind(|n| sources.is_multiple_of(*n) && targets.is_multiple_of(*n)).unwrap_or(1);
+            (1..=greatest).rfind(|n| sources.is_multiple_of(*n) && targets.is_multiple_of(*n)).unwrap_or(1);
         let related = (partition.0 % divisor..targets).step_by(divisor as usize).map(Partition);
         let count = (targets / divisor) as usize;
         // A target partition that serves several source partitions is read for each. Rewriting its values then
@@ -125,15 +127,15 @@ impl Present {
             true => Pages::Values(target.reader(related, "**")),
             false => Pages::Keys(target.keys(related, (LISTED_KEYS / count).min(1024))),
         };
-        Present::new(related.map(pages), (partition, sources))
+        Present::new(related.map(pages), (partition, sources, partitioner))
     }
 
     pub(super) fn of_object(target: &End, object: &ObjectId) -> Self {
-        let reader = target.reader(partition_of(object, target.partitions()), &format!("{object}/**"));
-        Present::new(std::iter::once(Pages::Values(reader)), (Partition(0), 1))
+        let reader = target.reader(target.identity.meta.partition(object), &format!("{object}/**"));
+        Present::new(std::iter::once(Pages::Values(reader)), (Partition(0), 1, Partitioner::default()))
     }
 
-    fn new(pages: impl Iterator<Item = Pages>, owner: (Partition, u32)) -> Self {
+    fn new(pages: impl Iterator<Item = Pages>, owner: (Partition, u32, Partitioner)) -> Self {
         let cursors: Vec<_> = pages.map(|pages| Cursor { pages, owner, keys: VecDeque::new() }).collect();
         Present { taken: (0..cursors.len()).collect(), cursors, heads: BTreeMap::new() }
     }
@@ -164,7 +166,7 @@ impl Cursor {
             };
             let Some(page) = page.at(Side::Target)? else { break };
             for Listed { key, found } in page.objects {
-                if found.has_value() && partition_of(&key.object, self.owner.1) == self.owner.0 {
+                if found.has_value() && self.owner.2.partition(&key.object, self.owner.1) == self.owner.0 {
                     let digest = has_values.then(|| digest(&found));
                     self.keys.push_back((key, Content { digest, expires_unix_ms: found.expires_unix_ms }));
                 }

@@ -20,7 +20,7 @@ use crate::commands::arguments::{Common, Mirror};
 
 /// The settings that a new target takes from its source. Captures, quotas and the number of replicas belong to
 /// the source's cluster.
-const INHERITED: [&str; 5] = ["partitions", "replication", "events", "indexes", "tombstones"];
+const INHERITED: [&str; 6] = ["partitions", "partition_by", "replication", "events", "indexes", "tombstones"];
 /// Added to the wait for the lock, because an expiry may be late.
 const EXPIRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -238,7 +238,13 @@ fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
 async fn description_of(source: &End) -> Result<Value, Problem> {
     let described = match source.client.admin(&format!("collections/{}", source.name), None, &[], None).await
     {
-        Err(error) if error.code() == Some(Code::Forbidden) => json!(source.identity.meta),
+        Err(error) if error.code() == Some(Code::Forbidden) => {
+            let (mut meta, partition_by) = (json!(source.identity.meta), source.identity.meta.partitioner());
+            if !partition_by.is_default() {
+                meta["partition_by"] = json!(partition_by);
+            }
+            meta
+        }
         described => described.at(Side::Source)?,
     };
     let inherited = INHERITED.into_iter().filter_map(|field| Some((field, described.get(field)?.clone())));

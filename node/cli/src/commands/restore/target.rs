@@ -107,6 +107,13 @@ impl Target {
         if existing["replication"] != json!(spec.replication) {
             return Err(self.exists("with another kind of replication"));
         }
+        let partition_by = self.description.partition_by;
+        if !partition_by.is_default() && existing["partition_by"].is_null() {
+            output::say(&format!(
+                "collection {} exists, and does not get partition_by \"{partition_by}\"",
+                self.name
+            ));
+        }
         if spec.partitions != wanted_partitions {
             if self.has_chosen_partitions {
                 return Err(self.exists("with another number of partitions"));
@@ -169,6 +176,7 @@ impl Target {
             // A collection that existed keeps these.
             fields.remove("replicas");
             fields.remove("storage");
+            fields.remove("partition_by");
         }
         self.administer(client, "restored", Some(&self.id), update).await?;
         self.await_partitions(client, false).await

@@ -4,7 +4,7 @@
 use base64::Engine;
 use odgm_shard_client::copy::{CopyOptions, Retry, Write};
 use odgm_shard_client::{Consistency, GridClient, Put, PutCondition, Result, Selected};
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value, partition_of};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value};
 use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
 
@@ -17,7 +17,6 @@ const JSON_BYTES: usize = 8 << 20;
 pub(super) struct Target<'a> {
     client: &'a GridClient,
     collection: &'a CollectionName,
-    partitions: u32,
     has_conditions: bool,
 }
 
@@ -25,7 +24,7 @@ impl<'a> Target<'a> {
     pub(super) async fn new(client: &'a GridClient, collection: &'a CollectionName) -> Result<Self> {
         let meta = client.meta(collection).await?;
         let has_conditions = matches!(meta.replication.as_str(), "raft" | "none");
-        Ok(Target { client, collection, partitions: meta.partitions, has_conditions })
+        Ok(Target { client, collection, has_conditions })
     }
 
     /// Returns the keys of an object, or at least `limit` of them.
@@ -33,7 +32,7 @@ impl<'a> Target<'a> {
         let selected = Selected {
             collection: self.collection.clone(),
             pattern: format!("{object}/**"),
-            partition: Some(partition_of(object, self.partitions)),
+            partition: Some(self.client.partition(self.collection, object).await?),
             values: false,
             consistency: Consistency::Strongest,
             page: limit,
@@ -78,7 +77,7 @@ impl<'a> Target<'a> {
                 [(ObjectKey { object, .. }, ..), ..] => {
                     let steps = Vec::from_iter(live.iter().map(put_step));
                     let body = json!({"if": [{"object": object.as_str(), "absent": true}], "then": steps});
-                    let partition = partition_of(object, self.partitions);
+                    let partition = self.client.partition(self.collection, object).await?;
                     self.client.txn(self.collection, partition, &body, None).await?["branch"] == "then"
                 }
             };

@@ -98,6 +98,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
     });
     let replicas = MEMBERS.map(|(id, _)| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) }).into();
     let record = CollectionRecord {
+        partition_by: Default::default(),
         rewound: false,
         origin: None,
         standby: None,

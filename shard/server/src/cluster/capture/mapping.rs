@@ -12,7 +12,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{EntryName, ObjectId, ObjectKey};
+use odgm_shard_protocol::object::{EntryName, ObjectId, ObjectKey, Partitioner};
 use odgm_transport::{KeyExpr, canonize, intersects, keyexpr};
 
 use super::spec::CaptureSpec;
@@ -35,6 +35,8 @@ pub struct Capture {
     pub ttl: Option<Duration>,
     /// The minimum interval between stored puts of a key.
     pub every: Option<Duration>,
+    /// The `partition_by` of the collection.
+    pub partitioner: Partitioner,
 }
 
 impl Capture {
@@ -48,6 +50,7 @@ impl Capture {
             object_chunks: spec.object_chunks.map(|chunks| chunks as usize),
             ttl: spec.ttl.map(|ttl| ttl.duration()),
             every: spec.every.map(|every| every.duration()),
+            partitioner: Partitioner::default(),
         })
     }
 

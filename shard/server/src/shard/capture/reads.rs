@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use odgm_shard_protocol::object::{ObjectKey, Value, partition_of};
+use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::parameters::shown;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::data::Direction;
@@ -44,7 +44,8 @@ impl<R: Runtime> RequestHandler<R> {
             return;
         }
         let (shard, is_wild) = (self.encoder.shard(), query.key.contains('*'));
-        let is_own = |key: &ObjectKey| partition_of(&key.object, shard.partitions) == shard.partition;
+        let is_own =
+            |key: &ObjectKey| capture.partitioner.partition(&key.object, shard.partitions) == shard.partition;
         let key = (!is_wild).then(|| capture.stored_key(&query.key)).flatten().filter(is_own);
         if !is_wild && key.is_none() {
             return;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, RwLock};
 
-use odgm_shard_protocol::object::{CollectionName, GroupId, Partition, Value, partition_of};
+use odgm_shard_protocol::object::{CollectionName, GroupId, Partition, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::session::{Declaration, Sample};
@@ -141,7 +141,7 @@ impl Route {
             return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.collection, 1));
         };
         let of_layout = |(partitions, inboxes): (&u32, &'a HashMap<_, _>)| {
-            inboxes.get(&partition_of(&stored.object, *partitions))
+            inboxes.get(&self.capture.partitioner.partition(&stored.object, *partitions))
         };
         let mut inboxes = self.layouts.iter().filter_map(of_layout);
         if let Some(first) = inboxes.next() {
