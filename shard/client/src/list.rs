@@ -121,6 +121,20 @@ impl Lister<'_> {
         self
     }
 
+    /// Keeps only the ids from `start` on or, if the pattern names one object, its entries from that name on.
+    #[must_use]
+    pub fn start(mut self, start: impl Into<String>) -> Self {
+        self.pages.range.start = Some(start.into());
+        self
+    }
+
+    /// Like [`Lister::start`], for the names before `stop`.
+    #[must_use]
+    pub fn stop(mut self, stop: impl Into<String>) -> Self {
+        self.pages.range.stop = Some(stop.into());
+        self
+    }
+
     /// Keeps only the objects that an index finds, and lists them in index order.
     #[must_use]
     pub fn index(mut self, find: Find) -> Self {

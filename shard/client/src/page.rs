@@ -1,7 +1,7 @@
 //! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
 //! is complete.
 
-use odgm_shard_protocol::model::{Aggregates, Filter};
+use odgm_shard_protocol::model::{Aggregates, Filter, NameRange};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration_text};
 use odgm_shard_protocol::protocol::refusal::former_partition;
@@ -70,13 +70,20 @@ pub struct Page {
 pub(super) struct Pages {
     pub(super) client: GridClient,
     pub(super) selected: Selected,
+    pub(super) range: NameRange,
     pub(super) filter: Filter,
     pub(super) aggregates: Aggregates,
 }
 
 impl Pages {
     pub(super) fn new(client: GridClient, selected: Selected) -> Self {
-        Pages { client, selected, filter: Filter::default(), aggregates: Aggregates::default() }
+        Pages {
+            client,
+            selected,
+            range: NameRange::default(),
+            filter: Filter::default(),
+            aggregates: Aggregates::default(),
+        }
     }
 
     /// Returns whether the node parses values, for a filter or an aggregate.
@@ -120,6 +127,9 @@ impl Pages {
         given.push(("end", "1"));
         given.extend(cursor.map(|cursor| ("cursor", cursor)));
         given.extend(consistency.parameter());
+        for bound in self.range.parameters() {
+            given.push(bound);
+        }
         let separator = client.known_partitioner(collection).to_string();
         given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
         let (filter, timeout) =

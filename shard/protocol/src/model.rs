@@ -31,6 +31,6 @@ pub use handoff::Handoff;
 pub use index_query::{IndexQuery, MAX_INDEXED_BYTES, scalar, scalar_at};
 pub use mirror::{CollectionRole, Fence, Takeover};
 pub use record::Record;
-pub use selection::Selection;
+pub use selection::{NameRange, Selection};
 pub use settings::{IndexSource, IndexSpec, Retain, Settings};
 pub use usage::{Exceeded, Held, Resource, Share, Usage};

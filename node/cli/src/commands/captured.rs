@@ -21,6 +21,10 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Merge(merge) => (vec![&mut merge.key], vec![]),
         Command::History(history) => (vec![&mut history.key], vec![]),
         Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
+        // Bounds refer to stored names.
+        Command::List(list) if list.start.is_some() || list.stop.is_some() => {
+            return list.pattern.check_parts().map_err(Failure::Usage);
+        }
         Command::List(list) => (vec![], vec![&mut list.pattern]),
         Command::Watch(watch) => (vec![], vec![&mut watch.pattern]),
         _ => return Ok(()),

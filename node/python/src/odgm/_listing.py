@@ -33,6 +33,10 @@ _UNLIMITED = 2**63 - 1
 class Selection(TypedDict, total=False):
     """The keyword arguments that select keys in `list`, `count` and the aggregates."""
 
+    start: str | None
+    """Selects the ids from this one on or, if the pattern names one object, its entries from this name on."""
+    stop: str | None
+    """Like `start`, for the names before this one."""
     where: Where
     """Conditions on JSON fields: a JSON pointer, one of `== != < <= > >=`, and a value."""
     index: str
@@ -238,6 +242,7 @@ def _parameters(selection: Selection) -> dict[str, object]:
         _condition(condition) for condition in selection.get("where", ())
     ]:
         parameters["where"] = _encode.to_json(conditions)
+    parameters |= {bound: given.get(bound) for bound in ("start", "stop")}
     if selection.get("local"):
         parameters["cons"] = "local"
     return parameters

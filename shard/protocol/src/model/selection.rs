@@ -83,6 +83,36 @@ fn path_matches(pattern: &[Chunk], path: &[&str]) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     patterns: Vec<Vec<Chunk>>,
+    ids: NameRange,
+    entries: NameRange,
+}
+
+/// The ids or entry names from `start` up to but excluding `stop`, compared bytewise.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NameRange {
+    /// The inclusive lower bound.
+    pub start: Option<String>,
+    /// The exclusive upper bound.
+    pub stop: Option<String>,
+}
+
+impl NameRange {
+    /// Returns whether there is no bound.
+    pub fn is_unbounded(&self) -> bool {
+        self.start.is_none() && self.stop.is_none()
+    }
+
+    /// Returns the parameters of a list.
+    pub fn parameters(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        [("start", &self.start), ("stop", &self.stop)]
+            .into_iter()
+            .filter_map(|(name, bound)| Some((name, bound.as_deref()?)))
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.start.as_deref().is_none_or(|start| start <= name)
+            && self.stop.as_deref().is_none_or(|stop| name < stop)
+    }
 }
 
 impl Selection {
@@ -90,7 +120,28 @@ impl Selection {
     /// `["alice", "**"]`.
     pub fn new<'a>(patterns: impl IntoIterator<Item = Vec<&'a str>>) -> Self {
         let parse = |pattern: Vec<&str>| pattern.into_iter().map(Chunk::parse).collect::<Vec<_>>();
-        Selection { patterns: patterns.into_iter().map(parse).filter(|pattern| may_match(pattern)).collect() }
+        let patterns = patterns.into_iter().map(parse).filter(|pattern| may_match(pattern)).collect();
+        Selection { patterns, ids: NameRange::default(), entries: NameRange::default() }
+    }
+
+    /// Narrows the selection to a range of entries if it names one object, and otherwise to a range of ids.
+    #[must_use]
+    pub fn within(self, range: NameRange) -> Self {
+        if self.object().is_some() {
+            Selection { entries: range, ..self }
+        } else {
+            Selection { ids: range, ..self }
+        }
+    }
+
+    /// Returns the range of the selected ids.
+    pub fn ids(&self) -> &NameRange {
+        &self.ids
+    }
+
+    /// Returns the range of the selected entries.
+    pub fn entries(&self) -> &NameRange {
+        &self.entries
     }
 
     /// Selects every key.
@@ -111,14 +162,18 @@ impl Selection {
             None => self.contains_own(&key.object),
             Some(entry) => {
                 let path = [key.object.as_str(), entry.as_str()];
-                self.patterns.iter().any(|pattern| path_matches(pattern, &path))
+                self.ids.contains(path[0])
+                    && self.entries.contains(path[1])
+                    && self.patterns.iter().any(|pattern| path_matches(pattern, &path))
             }
         }
     }
 
     /// Returns whether an object's own value is selected.
     pub fn contains_own(&self, object: &ObjectId) -> bool {
-        self.patterns.iter().any(|pattern| path_matches(pattern, &[object.as_str()]))
+        self.ids.contains(object.as_str())
+            && self.entries.is_unbounded()
+            && self.patterns.iter().any(|pattern| path_matches(pattern, &[object.as_str()]))
     }
 
     /// Returns whether the selection names a single key, and thus requests a value instead of a list.
@@ -138,13 +193,15 @@ impl Selection {
 
     /// Returns whether all objects and no entries are selected.
     pub fn is_all_objects(&self) -> bool {
-        self.is_only(None) && self.patterns.iter().any(|pattern| pattern == &[Chunk::One])
+        self.ids.is_unbounded()
+            && self.is_only(None)
+            && self.patterns.iter().any(|pattern| pattern == &[Chunk::One])
     }
 
     /// Returns whether every key is selected.
     pub fn is_all_keys(&self) -> bool {
         let is_all = |pattern: &[Chunk]| matches!(pattern, [Chunk::Any] | [Chunk::One, Chunk::Any]);
-        self.patterns.iter().any(|pattern| is_all(pattern))
+        self.ids.is_unbounded() && self.patterns.iter().any(|pattern| is_all(pattern))
     }
 
     /// Returns the common name prefix of the selected entries of this object, or `None` if no entry is

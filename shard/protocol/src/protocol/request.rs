@@ -14,7 +14,7 @@ pub use super::encode::{Encoded, encode_command};
 use super::keys::{DataQuery, Keys, Plane, ShardAddress};
 use super::parameters::{self, ParameterParser, hex_16};
 use super::refusal::{Code, Refusal};
-use crate::model::{Aggregates, Filter, IndexQuery, Pointer, Selection, scalar};
+use crate::model::{Aggregates, Filter, IndexQuery, NameRange, Pointer, Selection, scalar};
 use crate::object::ObjectKey;
 
 /// Maximum `limit` of a list with `indexed=1`, which bounds the size of its END record.
@@ -110,6 +110,7 @@ pub fn read(
     let Some(query) = keys.data_query(plane, key, shard)? else { return Ok(None) };
     let mut parser = ParameterParser::new(parameters)?;
     let parameters = read_parameters(&mut parser)?;
+    let query = narrowed(query, &mut parser)?;
     let partition_by = parser.text("partition_by").unwrap_or_default();
     parser.finish("a read")?;
     let has_cursor = parameters.after.is_some() || parameters.find.iter().any(|find| find.after.is_some());
@@ -165,6 +166,23 @@ pub fn read(
         ));
     }
     Ok(Some(ReadRequest { query, parameters }))
+}
+
+/// Applies the parameters that select keys by their names.
+fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery, Refusal> {
+    let bound = |text: &str| {
+        ((1..=255).contains(&text.len()) && !text.contains(char::is_control)).then(|| text.to_owned())
+    };
+    let allowed = "1 to 255 bytes without control characters";
+    let range = NameRange {
+        start: parser.parsed("start", allowed, bound)?,
+        stop: parser.parsed("stop", allowed, bound)?,
+    };
+    match query {
+        DataQuery::Wildcard(selection) => Ok(DataQuery::Wildcard(selection.within(range))),
+        concrete if range.is_unbounded() => Ok(concrete),
+        DataQuery::Concrete(_) => Err(Refusal::parameter("start and stop need a key with wildcards")),
+    }
 }
 
 fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refusal> {

@@ -73,21 +73,23 @@ impl<'a> Listing<'a> {
     ) -> Self {
         let mut listing = Listing::empty(view, visibility, selection, after);
         let Some(head) = selection.object_head() else { return listing };
-        let from = match selection.object() {
-            Some(object) => {
-                let prefix = Bytes::from([object.as_bytes(), &[0]].concat());
-                listing.end = layout::prefix_end(&prefix).map_or(Bound::Unbounded, Bound::Excluded);
-                prefix
-            }
-            None => {
-                let end = layout::prefix_end(head.as_bytes());
-                listing.end = end.map_or(Bound::Unbounded, Bound::Excluded);
-                Bytes::copy_from_slice(head.as_bytes())
-            }
+        let bytes = |name: &String| Bytes::copy_from_slice(name.as_bytes());
+        let (prefix, stop) = match selection.object().map(ObjectId::parse) {
+            Some(Ok(object)) => (
+                Bytes::from([object.as_str().as_bytes(), &[0]].concat()),
+                selection.entries().stop.as_ref().map(|stop| layout::entries_from(&object, stop)),
+            ),
+            Some(Err(_)) => return listing,
+            None => (Bytes::copy_from_slice(head.as_bytes()), selection.ids().stop.as_ref().map(bytes)),
         };
+        listing.end = layout::prefix_end(&prefix)
+            .into_iter()
+            .chain(stop)
+            .min()
+            .map_or(Bound::Unbounded, Bound::Excluded);
         // Resume at the head of the object of `after`, because a reply needs its metadata.
         let resume = after.map(|after| layout::head_key(&after.object));
-        listing.seek(resume.filter(|resume| *resume > from).unwrap_or(from));
+        listing.seek(selection.ids().start.iter().map(bytes).chain(resume).fold(prefix, Ord::max));
         listing
     }
 
@@ -106,6 +108,10 @@ impl<'a> Listing<'a> {
     }
 
     fn seek(&mut self, from: Bytes) {
+        if matches!(&self.end, Bound::Excluded(end) if *end <= from) {
+            self.rows = Box::new(std::iter::empty());
+            return;
+        }
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
         self.rows = self.view.scan(Keyspace::Data, from, self.end.clone(), Direction::Forward);
     }
@@ -114,7 +120,8 @@ impl<'a> Listing<'a> {
     fn enter(&mut self, object: ObjectId, head: Head) -> Result<()> {
         let own = !self.has_expired && self.selection.contains_own(&object);
         let entry_head = self.selection.entry_head(&object).filter(|_| !self.has_expired);
-        let mut first_entry = entry_head.unwrap_or("").to_owned();
+        let mut first_entry =
+            entry_head.max(self.selection.entries().start.as_deref()).unwrap_or("").to_owned();
         let mut skip_own = !own;
         if let Some(after) = self.after.as_ref().filter(|after| after.object == object) {
             skip_own = true;
@@ -162,7 +169,7 @@ impl<'a> Listing<'a> {
         if beyond {
             let next = layout::object_end(object);
             self.seek(next);
-        } else if key.entry.is_none() {
+        } else if key.entry.is_none() && self.selection.entries().start.is_none() {
             let first = self.selection.entry_head(object).unwrap_or("").to_owned();
             if !first.is_empty() {
                 let from = layout::entries_from(object, &first);

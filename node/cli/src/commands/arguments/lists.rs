@@ -12,6 +12,12 @@ use super::objects::Consistency;
 pub struct List {
     /// collection[/object[/entry]], wildcards allowed
     pub pattern: PatternArgument,
+    /// List only the ids, or the entries of one object, from this name on.
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub start: Option<String>,
+    /// List only the ids, or the entries of one object, before this name.
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub stop: Option<String>,
     /// Maximum number of results.
     #[arg(long)]
     pub limit: Option<usize>,
