@@ -25,6 +25,7 @@ mod progress;
 mod recover;
 mod repartition;
 mod restore;
+mod series;
 mod session;
 mod signals;
 mod slow;
@@ -156,6 +157,11 @@ fn takes_one_rid(command: &Command) -> bool {
 
 async fn ask(connected: &session::Connected, common: &Common, mut command: Command) -> Result<(), Failure> {
     let (client, format) = (&connected.client, common.output);
+    if let Command::History(history) = &command
+        && let Some(found) = Box::pin(series::find(client, history)).await?
+    {
+        return Box::pin(series::print(client, format, found, history)).await;
+    }
     Box::pin(captured::resolve(client, &mut command)).await?;
     match command {
         Command::Get(get) => objects::get(client, format, get).await,

@@ -28,8 +28,10 @@ function conditions(text) {
 async function* matches({ session, collection, signal }, typed, filter, onProgress) {
   const parameters = { where: conditions(filter), cons: "local", end: 1, limit: PAGE };
   const { partitions, capture } = await json(url([session.root, "@meta", collection]), signal);
-  const [pattern, { captured }] = selection(capture, typed);
-  const isOneObject = !(captured ?? pattern.split("/")[0]).includes("*");
+  // A series is listed by its keys, not by its samples.
+  const isSeries = capture?.some(({ series }) => series);
+  const [pattern, { captured }] = selection(capture, isSeries && typed === "**" && !filter ? "*" : typed);
+  const isOneObject = !(isSeries && captured) && !(captured ?? pattern.split("/")[0]).includes("*");
   for (let partition = 0; partition < (isOneObject ? 1 : partitions); partition++) {
     onProgress(`Searching partition ${partition + 1} of ${partitions}…`);
     let cursor;

@@ -1,4 +1,4 @@
-// A line chart of the last minutes.
+// Line charts.
 
 import { card, h, svg } from "./dom.js";
 
@@ -26,18 +26,22 @@ export function chart(title, series, intervalMs, format) {
   const top = ceiling(Math.max(0, ...series.flatMap(({ values }) => values)));
   const minutes = Math.max(Math.ceil((series[0].values.length * intervalMs) / 60e3), 1);
   const step = (100 * intervalMs) / (minutes * 60e3);
-  const entry = ({ name, tone, values }) => h("li", { class: tone }, `${name} `, h("b", {}, format(values[0])));
-  const line = ({ tone, values }) => svg("path", { class: tone, d: outline(values, step, top) });
-  const plot = svg(
+  const lines = series.map(({ name, tone, values }) => ({ name, tone, figure: format(values[0]), path: outline(values, step, top) }));
+  return card(title, plot(title, lines, [top, top / 2, 0].map(format), [`${minutes} min ago`, "now"]));
+}
+
+/**
+ * Draws paths whose coordinates range from 0 to 100, with a legend and the labels of both axes.
+ * @type {(title: string, lines: {name: string, tone: string, figure: string, path: string}[], y: string[], x: string[]) => HTMLElement[]}
+ */
+export function plot(title, lines, y, x) {
+  const entry = ({ name, tone, figure }) => h("li", { class: tone }, `${name} `, h("b", {}, figure));
+  const drawing = svg(
     "svg",
     { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title} over time` },
     svg("path", { class: "rule", d: "M0 0H100M0 50H100M0 100H100" }),
-    series.map(line).reverse(),
+    lines.map(({ tone, path }) => svg("path", { class: tone, d: path })).reverse(),
   );
   const labels = (axis, texts) => h("div", { class: axis }, texts.map((text) => h("span", {}, text)));
-  return card(
-    title,
-    h("ul", { class: "legend" }, series.map(entry)),
-    h("div", { class: "chart" }, labels("y", [top, top / 2, 0].map(format)), plot, labels("x", [`${minutes} min ago`, "now"])),
-  );
+  return [h("ul", { class: "legend" }, lines.map(entry)), h("div", { class: "chart" }, labels("y", y), drawing, labels("x", x))];
 }

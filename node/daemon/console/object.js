@@ -3,6 +3,7 @@
 import { json, lines, request, url } from "./api.js";
 import { badge, card, empty, facts, failure, field, fill, h, input, route, table } from "./dom.js";
 import { bytes, isJson, jsonTokens, preview, timestamp } from "./format.js";
+import { isSeries, series } from "./series.js";
 
 /** A longer value is shown in part, and cannot be edited here. */
 const SHOWN_CHARACTERS = 256 * 1024;
@@ -23,9 +24,16 @@ export function object(context) {
   const title = h("h1", {}, h("a", { href: route("browse", { collection }) }, collection), " / ", key ?? "new object");
   if (key === null) return [title, card(null, editor(context, null, null))];
   const [value, changes] = [card(null, empty("Loading…")), h("div", {}, empty("Loading…"))];
-  show(context, key, value).catch((error) => fill(value, error.code === "NOT_FOUND" ? absent(context, key) : failure(error)));
+  const past = card("History", changes);
+  const explain = async (error) => {
+    if (error.code !== "NOT_FOUND") throw error;
+    if (key.includes("/") || !(await isSeries(context))) return fill(value, absent(context, key));
+    past.remove();
+    fill(value, series(context, key));
+  };
+  show(context, key, value).catch(explain).catch((error) => fill(value, failure(error)));
   history(context, key).then((rows) => fill(changes, rows), (error) => fill(changes, failure(error)));
-  return [title, value, card("History", changes)];
+  return [title, value, past];
 }
 
 /** @type {(context: Context, key: string) => HTMLElement} */

@@ -1,8 +1,12 @@
 //! Keys, values and events as JSON. The HTTP port and the command line show the same form.
 
+use std::time::{Duration, SystemTime};
+
 use base64::Engine;
-use odgm_shard_client::{Event, Found};
+use odgm_shard_client::{Event, Found, Listed};
+use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_server::ntp::unix_ms;
 use serde_json::{Value, json};
 
 /// Converts a value to JSON: a string if it is UTF-8, otherwise base64.
@@ -71,4 +75,20 @@ pub fn event_kind(event: &Event) -> &'static str {
 /// Formats the commit time as RFC 3339. A delete that was inferred from a list has none.
 pub fn event_time(event: &Event) -> Option<String> {
     event.found.committed().map(|time| humantime::format_rfc3339_millis(time).to_string())
+}
+
+/// Formats the time of a sample of a series as RFC 3339.
+pub fn sample_time(sample: &Listed) -> Option<String> {
+    format_time(series::time_of(&sample.key)?)
+}
+
+/// Formats the time of a result of a list with `step`.
+pub fn step_time(result: &Listed) -> Option<String> {
+    format_time(result.found.timestamp?.time)
+}
+
+fn format_time(ntp64: u64) -> Option<String> {
+    // Publishers round down when they convert a whole millisecond to NTP64.
+    let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms(ntp64.saturating_add(1))))?;
+    Some(humantime::format_rfc3339_millis(time).to_string())
 }

@@ -2,7 +2,9 @@
 
 use std::marker::PhantomData;
 use std::ops::Range;
+use std::time::Duration;
 
+use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
 use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Cause, Code, cursor};
@@ -132,6 +134,17 @@ impl Lister<'_> {
     #[must_use]
     pub fn stop(mut self, stop: impl Into<String>) -> Self {
         self.pages.range.stop = Some(stop.into());
+        self
+    }
+
+    /// Thins out the entries of one object of a series to the last in each interval or, with the JSON pointer `of`,
+    /// to the count, minimum, maximum and mean of that number.
+    #[must_use]
+    pub fn step(mut self, step: Duration, of: Option<&str>) -> Self {
+        match of.map(|of| Pointer::parse(of).ok_or(of)).transpose() {
+            Ok(of) => self.pages.thinning = Some(Thinning { step, of }),
+            Err(of) => self.invalid = Some(format!("invalid pointer {of:?}: expected {}", Pointer::SYNTAX)),
+        }
         self
     }
 

@@ -1,12 +1,14 @@
 //! Fetches and caches the metadata of collections, to find the partition of an object.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, parameters};
-use odgm_transport::session::Sample;
+use odgm_transport::KeyExpr;
+use odgm_transport::session::{Call, Sample};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -20,6 +22,12 @@ struct Remembers {
     rid_window_ms: Option<u64>,
     #[serde(default)]
     formats: u32,
+}
+
+#[derive(Deserialize)]
+struct Captures<T> {
+    collection: String,
+    capture: Option<Vec<T>>,
 }
 
 impl GridClient {
@@ -52,13 +60,33 @@ impl GridClient {
     /// # Errors
     /// As [`GridClient::meta`].
     pub async fn captures<T: DeserializeOwned>(&self, collection: &CollectionName) -> Result<Vec<T>> {
-        #[derive(Deserialize)]
-        struct Captures<T> {
-            capture: Option<Vec<T>>,
-        }
         let answer = self.ask_meta(collection, None).await?;
         self.remember(collection, wire::json(&answer)?);
         Ok(wire::json::<Captures<T>>(&answer)?.capture.unwrap_or_default())
+    }
+
+    /// Makes one attempt to fetch the captures of all collections that the login may use.
+    ///
+    /// # Errors
+    /// Fails if the session fails.
+    pub async fn all_captures<T: DeserializeOwned>(&self) -> Result<Vec<(CollectionName, Vec<T>)>> {
+        let head = format!("{}/@meta/", self.options.keys.root());
+        let roles = if self.session.has_login() { self.roles().await } else { None };
+        let keys: BTreeSet<String> = match roles {
+            Some(roles) => {
+                roles.values().flat_map(|role| &role.query).map(|key| key.replace("**", "*")).collect()
+            }
+            None => [format!("{head}*")].into(),
+        };
+        let mut all = Vec::new();
+        for key in keys.into_iter().filter(|key| key.starts_with(&head)).flat_map(KeyExpr::try_from) {
+            let mut replies = self.session.call(Call::new(key, self.options.deadline))?;
+            while let Some(Ok(sample)) = replies.next().await {
+                let Captures { collection, capture } = wire::json(&sample)?;
+                all.extend(CollectionName::parse(&collection).ok().zip(capture));
+            }
+        }
+        Ok(all)
     }
 
     /// Returns the partition of an object. Queries `@meta` once per collection.

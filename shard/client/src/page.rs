@@ -1,6 +1,7 @@
 //! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
 //! is complete.
 
+use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::model::{Aggregates, Filter, NameRange};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration_text};
@@ -71,6 +72,7 @@ pub(super) struct Pages {
     pub(super) client: GridClient,
     pub(super) selected: Selected,
     pub(super) range: NameRange,
+    pub(super) thinning: Option<Thinning>,
     pub(super) filter: Filter,
     pub(super) aggregates: Aggregates,
 }
@@ -81,6 +83,7 @@ impl Pages {
             client,
             selected,
             range: NameRange::default(),
+            thinning: None,
             filter: Filter::default(),
             aggregates: Aggregates::default(),
         }
@@ -88,7 +91,7 @@ impl Pages {
 
     /// Returns whether the node parses values, for a filter or an aggregate.
     pub(super) fn evaluates(&self) -> bool {
-        !self.filter.is_empty() || !self.aggregates.is_empty()
+        !self.filter.is_empty() || !self.aggregates.is_empty() || self.thinning.is_some()
     }
 
     /// Fails with `WRONG_PARTITION` if a list of all partitions, which began with `partitions`, has reached
@@ -130,6 +133,9 @@ impl Pages {
         for bound in self.range.parameters() {
             given.push(bound);
         }
+        let step = self.thinning.as_ref().map(|thinning| duration_text(thinning.step));
+        given.extend(step.as_deref().map(|step| ("step", step)));
+        given.extend(self.thinning.iter().flat_map(|thinning| &thinning.of).map(|of| ("of", of.as_str())));
         let separator = client.known_partitioner(collection).to_string();
         given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
         let (filter, timeout) =

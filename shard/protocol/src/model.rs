@@ -14,6 +14,7 @@ pub mod outcome;
 pub mod patch;
 mod record;
 pub mod selection;
+pub mod series;
 pub mod settings;
 pub mod usage;
 

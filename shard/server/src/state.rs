@@ -22,6 +22,7 @@ mod plan;
 pub(crate) mod recent;
 pub(crate) mod requests;
 mod sequence;
+mod series;
 pub mod table;
 pub mod usage;
 pub mod view;

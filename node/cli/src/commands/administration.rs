@@ -58,6 +58,7 @@ pub(super) async fn collection(
             replication,
             storage,
             capture,
+            series,
             index,
             rid,
         } => {
@@ -66,7 +67,8 @@ pub(super) async fn collection(
                     description::settings::<CollectionDefinition>(&name, Some(&path), &read(&path)?)?
                 }
                 None => {
-                    let capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
+                    let mut capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
+                    capture.iter_mut().for_each(|capture| capture.series = series);
                     let given = [
                         ("partitions", partitions.map(|n| json!(n))),
                         ("partition_by", partition_by.map(|separator| json!(separator))),

@@ -172,7 +172,7 @@ pub enum Command {
     List(List),
     /// Print changes as they are committed.
     Watch(WatchArguments),
-    /// Print the retained versions of a key with their commit times, oldest first.
+    /// Print the retained versions of a key, or the samples of a series, oldest first.
     History(History),
     /// Run a transaction over objects of one partition.
     Txn(Txn),

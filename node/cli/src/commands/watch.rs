@@ -82,8 +82,15 @@ fn consequence(error: &ClientError) -> Option<&'static str> {
 }
 
 pub(super) async fn history(client: &GridClient, format: Format, history: History) -> Result<(), Failure> {
-    let History { key, limit } = history;
-    let events = client.history(&key.collection, &key.key).await?;
+    let History { key, limit, since, until, .. } = history;
+    let mut events = client.history(&key.collection, &key.key).await?;
+    let oldest = events.first().filter(|oldest| since.is_some() && oldest.found.committed() > since);
+    if oldest.is_some_and(|oldest| oldest.found.version != 1) {
+        output::say("warning: earlier changes may no longer be retained; see events.retain");
+    }
+    events.retain(|event| {
+        since <= event.found.committed() && (until.is_none() || event.found.committed() < until)
+    });
     let newest = &events[events.len().saturating_sub(limit.unwrap_or(usize::MAX))..];
     match format {
         Format::Text if events.is_empty() => output::say(&format!("no change of {key} is retained")),

@@ -32,7 +32,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files! {
     "api.js" "app.js" "browse.js" "chart.js" "collections.js" "console.css" "dom.js" "format.js" "icon.svg"
-    "login.js" "object.js" "overview.js" "partitions.js" "tail.js"
+    "login.js" "object.js" "overview.js" "partitions.js" "series.js" "tail.js"
 };
 
 pub(super) fn router() -> Router<Arc<Site>> {

@@ -53,6 +53,9 @@ pub(super) async fn serve(
     let conditions = Conditions::parse(headers)?;
     if let Target::Objects(objects) = &mut target {
         objects.select_captured(&records, &mut parameters)?;
+        if is_read && objects.plane == Plane::Data {
+            objects.select_samples(&mut parameters)?;
+        }
     }
     match target {
         Target::Meta(key) | Target::Admin(key) if is_read => {

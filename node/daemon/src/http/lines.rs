@@ -68,7 +68,7 @@ pub(super) async fn stream(
         (None, None) => 0..layout,
     };
     let is_one_page = OF_ONE_PAGE.iter().any(|name| parameters.contains_key(*name));
-    if is_one_page && objects.captured.is_narrowed() && objects.has_wildcard() {
+    if is_one_page && objects.captured.is_narrowed() && objects.object().is_none() {
         return Err(HttpError::new(
             Code::Unsupported,
             "totals and packs do not match the own names of captured keys",
@@ -175,10 +175,14 @@ impl Lines {
         let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
         let line = |listed: &odgm_shard_client::Listed| {
-            captured.named(
-                &listed.key,
-                json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values),
-            )
+            let mut shown =
+                json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values);
+            if parameters.contains_key("step") {
+                shown["time"] = json!(json::step_time(listed));
+            } else if captured.is_series() {
+                shown["time"] = json!(json::sample_time(listed));
+            }
+            captured.named(&listed.key, shown)
         };
         Ok((keys.iter().filter(|listed| captured.selects(&listed.key)).map(line).collect(), end))
     }

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use axum::http::Uri;
+use odgm_shard_protocol::model::NameRange;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::parameters::percent_decode;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, parameters};
 use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::capture::CapturedNames;
+use odgm_shard_server::runtime::{Runtime, TokioRuntime};
 use odgm_transport::KeyExpr;
+use odgm_transport::time_window::TimeWindow;
 
 use super::error::{HttpError, Result};
 
@@ -17,6 +20,8 @@ pub(super) type Parameters = BTreeMap<String, String>;
 
 /// The parameter that selects captured keys by their own names.
 const CAPTURED: &str = "captured";
+/// The parameter that selects the samples of a series.
+const TIME: &str = "_time";
 
 /// What a path addresses.
 #[derive(Debug)]
@@ -95,10 +100,18 @@ impl Target {
         parameters: &mut Parameters,
     ) -> Result<Option<Target>> {
         let Ok(name) = chunks(uri.path().split('/').skip(1)) else { return Ok(None) };
-        let mut capturing = map
-            .collections
-            .iter()
-            .filter(|(_, it)| CapturedNames::new(&it.record.capture).matching(&name).is_some());
+        let of_kind = |is_series: bool| {
+            let is_match =
+                |names: CapturedNames| names.is_series() == is_series && names.matching(&name).is_some();
+            Vec::from_iter(
+                map.collections.iter().filter(|(_, it)| is_match(CapturedNames::new(&it.record.capture))),
+            )
+        };
+        let is_past = parameters.contains_key(TIME) || parameters.contains_key("step");
+        let mut capturing = Some(of_kind(is_past))
+            .filter(|found| !found.is_empty())
+            .unwrap_or_else(|| of_kind(!is_past))
+            .into_iter();
         let Some((collection, _)) = capturing.next() else { return Ok(None) };
         if capturing.next().is_some() {
             return Err(invalid("the keys belong to several collections"));
@@ -151,6 +164,37 @@ impl Objects {
         self.captured =
             self.captured.matching(&name).ok_or_else(|| invalid("the collection captures no such key"))?;
         self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;
+        Ok(())
+    }
+
+    /// Turns a read of one key of a series into the list of its samples.
+    pub(super) fn select_samples(&mut self, parameters: &mut Parameters) -> Result<()> {
+        let wrong = |message| HttpError::new(Code::InvalidParameter, message);
+        let Some(time) = parameters.remove(TIME) else {
+            let is_own_name =
+                self.captured.is_series() && self.captured.is_narrowed() && !self.has_wildcard();
+            if is_own_name && parameters.contains_key("end") {
+                // Only a list with wildcards includes an object without a value.
+                self.pattern.push_str("$*");
+                return Ok(());
+            }
+            return if is_own_name {
+                Err(wrong("this key is a series: add _time, such as _time=[now(-1h)..]"))
+            } else {
+                Ok(())
+            };
+        };
+        let Some(object) = self.object().filter(|_| self.captured.is_series()) else {
+            return Err(HttpError::new(Code::Unsupported, "over HTTP, _time reads one key of a series"));
+        };
+        let window = TimeWindow::parse(&time, TokioRuntime::wall_clock());
+        let window = window.ok_or_else(|| wrong("_time must be a zenoh time range such as [now(-1h)..]"))?;
+        for (name, bound) in NameRange::of_times(window.times()).parameters() {
+            if parameters.insert(name.to_owned(), bound.to_owned()).is_some() {
+                return Err(wrong("_time cannot be combined with start or stop"));
+            }
+        }
+        self.pattern = format!("{object}/*");
         Ok(())
     }
 

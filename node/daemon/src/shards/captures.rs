@@ -22,7 +22,8 @@ pub(super) async fn subscribe(
         // The root may have changed since the capture was created.
         let checked = capture::check_root(std::slice::from_ref(spec), &host.member.config.cluster.root);
         checked.inspect_err(|error| tracing::error!(%error, "ignoring a capture")).ok()?;
-        let mut capture = Capture::new(spec)?;
+        let mut capture =
+            Capture::new(spec)?.among(map.collections.values().flat_map(|it| &it.record.capture));
         capture.partitioner = partitioner;
         Some(Arc::new(capture))
     };

@@ -199,7 +199,7 @@ class Grid:
 
 def _capture(capture: str | Mapping[str, Any]) -> dict[str, Any]:
     fields = {"keys": capture} if isinstance(capture, str) else dict(capture)
-    for name in "ttl", "every":
+    for name in "ttl", "every", "series":
         if isinstance(duration := fields.get(name), int | float | timedelta):
             fields[name] = _encode.millis(_encode.positive(duration, name))
     return fields

@@ -5,6 +5,7 @@
 //! patterns over such paths, with zenoh's rules: `*` matches one chunk, `**` any number of chunks, and `$*`
 //! any part of a chunk. Keys contain no wildcards, so intersection reduces to a plain match.
 
+use super::series::{self, Thinning};
 use crate::object::{EntryName, ObjectId, ObjectKey};
 
 /// One chunk of a pattern.
@@ -85,6 +86,7 @@ pub struct Selection {
     patterns: Vec<Vec<Chunk>>,
     ids: NameRange,
     entries: NameRange,
+    thinning: Option<Box<Thinning>>,
 }
 
 /// The ids or entry names from `start` up to but excluding `stop`, compared bytewise.
@@ -97,6 +99,12 @@ pub struct NameRange {
 }
 
 impl NameRange {
+    /// Returns the names of the samples of a [series] between two NTP64 times.
+    pub fn of_times(times: std::ops::Range<u64>) -> Self {
+        let [start, stop] = [times.start, times.end].map(|time| Some(series::name(time).to_string()));
+        NameRange { start, stop }
+    }
+
     /// Returns whether there is no bound.
     pub fn is_unbounded(&self) -> bool {
         self.start.is_none() && self.stop.is_none()
@@ -121,7 +129,7 @@ impl Selection {
     pub fn new<'a>(patterns: impl IntoIterator<Item = Vec<&'a str>>) -> Self {
         let parse = |pattern: Vec<&str>| pattern.into_iter().map(Chunk::parse).collect::<Vec<_>>();
         let patterns = patterns.into_iter().map(parse).filter(|pattern| may_match(pattern)).collect();
-        Selection { patterns, ids: NameRange::default(), entries: NameRange::default() }
+        Selection { patterns, ids: NameRange::default(), entries: NameRange::default(), thinning: None }
     }
 
     /// Narrows the selection to a range of entries if it names one object, and otherwise to a range of ids.
@@ -132,6 +140,17 @@ impl Selection {
         } else {
             Selection { ids: range, ..self }
         }
+    }
+
+    /// Asks a list to thin out the selected samples of a series.
+    #[must_use]
+    pub fn thinned(self, thinning: Option<Thinning>) -> Self {
+        Selection { thinning: thinning.map(Box::new), ..self }
+    }
+
+    /// Returns how a list thins out the samples.
+    pub fn thinning(&self) -> Option<&Thinning> {
+        self.thinning.as_deref()
     }
 
     /// Returns the range of the selected ids.

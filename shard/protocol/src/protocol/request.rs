@@ -14,6 +14,7 @@ pub use super::encode::{Encoded, encode_command};
 use super::keys::{DataQuery, Keys, Plane, ShardAddress};
 use super::parameters::{self, ParameterParser, hex_16};
 use super::refusal::{Code, Refusal};
+use crate::model::series::Thinning;
 use crate::model::{Aggregates, Filter, IndexQuery, NameRange, Pointer, Selection, scalar};
 use crate::object::ObjectKey;
 
@@ -150,6 +151,12 @@ pub fn read(
     let is_plain_list = matches!(query, DataQuery::Wildcard(_))
         && (parameters.find.is_none() && parameters.filter.is_empty() && parameters.aggregates.is_empty())
         && !parameters.count_only;
+    let is_thinned = matches!(&query, DataQuery::Wildcard(selection) if selection.thinning().is_some());
+    if is_thinned && (!is_plain_list || parameters.packed || parameters.tally) {
+        return Err(Refusal::parameter(
+            "step cannot be combined with pack, tally, index, where, count or an aggregate",
+        ));
+    }
     if parameters.packed && !is_plain_list {
         return Err(Refusal::parameter(
             "pack needs a key with wildcards, and no index, where, count or aggregate",
@@ -178,10 +185,31 @@ fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery,
         start: parser.parsed("start", allowed, bound)?,
         stop: parser.parsed("stop", allowed, bound)?,
     };
+    let thinning = parse_thinning(parser)?;
+    if thinning.is_some() && !matches!(&query, DataQuery::Wildcard(selection) if selection.object().is_some())
+    {
+        return Err(Refusal::parameter("step needs the entries of one object: OBJECT/*"));
+    }
     match query {
-        DataQuery::Wildcard(selection) => Ok(DataQuery::Wildcard(selection.within(range))),
+        DataQuery::Wildcard(selection) => Ok(DataQuery::Wildcard(selection.within(range).thinned(thinning))),
         concrete if range.is_unbounded() => Ok(concrete),
         DataQuery::Concrete(_) => Err(Refusal::parameter("start and stop need a key with wildcards")),
+    }
+}
+
+/// Parses `step` and `of`, and ignores all other parameters.
+///
+/// # Errors
+/// Returns a refusal that states what is allowed.
+pub fn thinning(parameters: &str) -> Result<Option<Thinning>, Refusal> {
+    let own = parameters.split(';').filter(|pair| pair.starts_with("step=") || pair.starts_with("of="));
+    parse_thinning(&mut ParameterParser::new(&Vec::from_iter(own).join(";"))?)
+}
+
+fn parse_thinning(parser: &mut ParameterParser) -> Result<Option<Thinning>, Refusal> {
+    match (parser.duration("step")?, parser.parsed("of", Pointer::SYNTAX, Pointer::parse)?) {
+        (None, Some(_)) => Err(Refusal::parameter("of requires step")),
+        (step, of) => Ok(step.map(|step| Thinning { step, of })),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Captures: zenoh keys outside the root whose samples a collection stores. No key belongs to two captures.
+//! Captures: zenoh keys outside the root whose samples a collection stores. A key belongs to at most one
+//! series and one other capture.
 
 mod mapping;
 mod names;
@@ -29,6 +30,11 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
     let mut resolved: Vec<CaptureSpec> = Vec::new();
     for spec in wanted {
         spec.validate()?;
+        if wanted.iter().chain(before).any(|other| other.series.is_some() != spec.series.is_some()) {
+            return Err(spec.invalid(
+                "would mix a series and an ordinary capture in one collection; use two collections",
+            ));
+        }
         let same_prefix = |other: &&CaptureSpec| other.prefix() == spec.prefix();
         let inherited = resolved.iter().chain(before).find(same_prefix).and_then(|other| other.strip_prefix);
         let is_first = !resolved.iter().chain(before).chain(wanted).any(CaptureSpec::strips_prefix);
@@ -61,12 +67,15 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
     Ok(resolved)
 }
 
-/// Checks that a capture shares no key with those of `owner`.
+/// Checks that a capture shares no key with those of `owner`, unless exactly one of the two is a series.
 ///
 /// # Errors
 /// Names both captures.
 pub fn check_disjoint(spec: &CaptureSpec, others: &[CaptureSpec], owner: &str) -> Result<(), SpecError> {
-    match others.iter().find(|other| intersect(&spec.keys, &other.keys)) {
+    match others
+        .iter()
+        .find(|other| other.series.is_some() == spec.series.is_some() && intersect(&spec.keys, &other.keys))
+    {
         Some(other) => Err(spec.invalid(format!("overlaps capture {:?} of {owner}", other.keys))),
         None => Ok(()),
     }

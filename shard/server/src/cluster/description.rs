@@ -3,6 +3,7 @@
 use std::fmt;
 
 use odgm_shard_protocol::object::Partitioner;
+use odgm_shard_protocol::quantity::Size;
 use serde::{Deserialize, Serialize};
 
 use super::capture::CaptureSpec;
@@ -12,6 +13,9 @@ use super::collection::{
 use super::limits::LimitsSpec;
 use super::replication::Replication;
 use super::tombstones::TombstonesSpec;
+
+/// The default `events.retain.bytes` of a series, whose history is a second copy of its samples.
+const SERIES_HISTORY: Size = Size(16 << 20);
 
 /// Where the replicas of a collection keep its objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -105,7 +109,7 @@ struct Fields {
     #[serde(default)]
     replication: Replication,
     #[serde(default)]
-    events: EventsSpec,
+    events: Option<EventsSpec>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     indexes: Vec<IndexRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -124,6 +128,13 @@ impl From<Fields> for CollectionDefinition {
     fn from(fields: Fields) -> Self {
         let Fields { name, partitions, replicas, replication, events, indexes, tombstones, limits, .. } =
             fields;
+        let events = events.unwrap_or_else(|| {
+            let mut events = EventsSpec::default();
+            if fields.capture.iter().any(|capture| capture.series.is_some()) {
+                events.retain.bytes = SERIES_HISTORY;
+            }
+            events
+        });
         let spec =
             CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits };
         CollectionDefinition {
@@ -139,6 +150,7 @@ impl From<CollectionDefinition> for Fields {
     fn from(CollectionDefinition { spec, capture, storage, partition_by }: CollectionDefinition) -> Self {
         let CollectionSpec { name, partitions, replicas, replication, events, indexes, tombstones, limits } =
             spec;
+        let events = Some(events);
         Fields {
             name,
             partitions,

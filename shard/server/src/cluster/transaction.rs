@@ -162,6 +162,9 @@ pub(super) fn claim_keys(
         let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
         resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;
     }
+    if resolved.iter().any(|spec| spec.series.is_some()) {
+        formats::require(map, MARKED_LOCKS, "a series")?;
+    }
     if !resolved.is_empty() {
         formats::require(map, APPLICATION_COMMANDS, "capture")?;
     }

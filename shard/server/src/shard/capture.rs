@@ -10,10 +10,13 @@
 
 mod backlog;
 pub(super) mod inbox;
+mod publishers;
 mod reads;
 mod router;
 mod sample;
+mod series;
 mod task;
+mod wanted;
 mod wildcard;
 mod writes;
 

@@ -110,6 +110,13 @@ impl<R: Runtime> RequestHandler<R> {
         deadline: R::Instant,
     ) -> Result<Option<Summary>, Refusal> {
         let rows: Rows<'_> = match &list.find {
+            None if list.selection.thinning().is_some() => {
+                let timeout = deadline.saturating_duration_since(R::Instant::now());
+                let is_over = move || self.stop.is_cancelled() || R::Instant::now() > deadline;
+                let check = move || if is_over() { Err(crate::Error::Timeout(timeout)) } else { Ok(()) };
+                let rows = view.samples(&list.selection, list.after.as_ref(), check);
+                Box::new(rows.map(|row| row.map(|(key, record)| (None, key, record))))
+            }
             None => {
                 let rows = view.candidates(&list.selection, &list.filter, list.after.as_ref(), list.limit);
                 Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))

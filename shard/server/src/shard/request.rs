@@ -82,9 +82,9 @@ pub(super) struct ListRead {
 }
 
 impl ListRead {
-    /// Returns whether the list parses values, for a filter or an aggregate.
+    /// Returns whether the list parses values, for a filter, an aggregate or a step.
     pub(super) fn evaluates(&self) -> bool {
-        !self.filter.is_empty() || !self.aggregates.is_empty()
+        !self.filter.is_empty() || !self.aggregates.is_empty() || self.selection.thinning().is_some()
     }
 }
 

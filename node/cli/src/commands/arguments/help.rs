@@ -29,6 +29,7 @@ const EXAMPLES: &[&str] = &[
     "watch users --initial --time",
     "watch users/alice --from 1 --count 3",
     "history users/alice --limit 10",
+    "history fleet/robot7/battery --since 1d --step 5m --of /percentage",
     "txn users --file transfer.json",
     "meta users",
     "import robots robots.csv --id serial",

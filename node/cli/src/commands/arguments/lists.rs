@@ -1,7 +1,10 @@
 //! `odgm list|watch|history`.
 
+use std::time::{Duration, SystemTime};
+
 use clap::Args;
 use odgm_shard_client::Comparison;
+use odgm_shard_protocol::protocol::parameters;
 
 use super::keys::{KeyArgument, PatternArgument};
 use super::objects::Consistency;
@@ -83,4 +86,28 @@ pub struct History {
     /// Print only this many of the newest versions.
     #[arg(long)]
     pub limit: Option<usize>,
+    /// Start this long ago (1d), or at a time in UTC (2026-12-01T08:00:00Z).
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub since: Option<SystemTime>,
+    /// End before this time, which is given like --since.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub until: Option<SystemTime>,
+    /// Print only the last sample of a series in each interval of this length.
+    #[arg(long, value_name = "DURATION", value_parser = step)]
+    pub step: Option<Duration>,
+    /// Print the count, minimum, maximum and mean of the number at this JSON pointer instead; '' is the whole value.
+    #[arg(long, value_name = "POINTER", requires = "step")]
+    pub of: Option<String>,
+}
+
+fn step(text: &str) -> Result<Duration, &'static str> {
+    parameters::duration(text).ok_or("expected a duration above 0 such as 30s or 5m")
+}
+
+fn time(text: &str) -> Result<SystemTime, &'static str> {
+    let ago = parameters::duration(text).and_then(|ago| {
+        Some(SystemTime::UNIX_EPOCH + SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(ago))
+    });
+    ago.or_else(|| humantime::parse_rfc3339_weak(text).ok())
+        .ok_or("expected a duration such as 1d, or a time such as 2026-12-01T08:00:00Z")
 }

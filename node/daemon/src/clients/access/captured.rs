@@ -24,7 +24,7 @@ impl CapturedKeys {
         let usable = |mut spec: CaptureSpec| {
             capture::check_root(std::slice::from_ref(&spec), &config.cluster.root).ok()?;
             // These do not affect the rules, so changing them must not disconnect the clients.
-            (spec.ttl, spec.every) = (None, None);
+            (spec.ttl, spec.every, spec.series) = (None, None, None);
             Capture::new(&spec)
         };
         let all = configured.chain(recorded).filter(|(_, specs)| !specs.is_empty());

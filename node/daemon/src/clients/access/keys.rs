@@ -45,6 +45,10 @@ impl Keys {
             };
             granted.extend(captured.keys(collection, &grant.objects));
             self.served.extend(captured.keys(collection, &[]));
+            if *permission == Permission::Read {
+                self.asked.extend(histories(captured.keys(collection, &grant.objects)));
+                self.served.extend(histories(captured.keys(collection, &[])));
+            }
         }
     }
 
@@ -106,6 +110,11 @@ impl Keys {
     }
 }
 
+/// Returns the keys on which advanced subscribers query the history of captured keys.
+fn histories(keys: Vec<String>) -> impl Iterator<Item = String> {
+    keys.into_iter().map(|keys| keys + "/@adv/**")
+}
+
 /// Returns all keys that nodes and clients use.
 pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
     let planes = [
@@ -119,7 +128,12 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@admin/**",
         "@cluster/**",
     ];
-    planes.iter().map(|keys| format!("{root}/{keys}")).chain(captured.keys(ALL, &[])).collect()
+    planes
+        .iter()
+        .map(|keys| format!("{root}/{keys}"))
+        .chain(captured.keys(ALL, &[]))
+        .chain(histories(captured.keys(ALL, &[])))
+        .collect()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{EntryName, ObjectId, ObjectKey, Partitioner};
 use odgm_transport::{KeyExpr, canonize, intersects, keyexpr};
 
@@ -37,6 +38,10 @@ pub struct Capture {
     pub every: Option<Duration>,
     /// The `partition_by` of the collection.
     pub partitioner: Partitioner,
+    /// How long a series keeps each sample.
+    pub series: Option<Duration>,
+    /// The keys of the overlapping captures of the other kind, which answer some of the gets.
+    shared: Vec<KeyExpr<'static>>,
 }
 
 impl Capture {
@@ -51,7 +56,30 @@ impl Capture {
             ttl: spec.ttl.map(|ttl| ttl.duration()),
             every: spec.every.map(|every| every.duration()),
             partitioner: Partitioner::default(),
+            series: spec.series.map(|series| series.duration()),
+            shared: Vec::new(),
         })
+    }
+
+    /// Notes which of the cluster's captures overlap this one.
+    #[must_use]
+    pub fn among<'a>(self, all: impl IntoIterator<Item = &'a CaptureSpec>) -> Self {
+        let others = all.into_iter().filter(|other| other.series.is_some() != self.series.is_some());
+        let keys = others.filter_map(|other| KeyExpr::try_from(other.keys.clone()).ok());
+        Capture { shared: keys.filter(|keys| intersects(keys, &self.keys)).collect(), ..self }
+    }
+
+    /// Returns whether a capture of the other kind has all of these keys too.
+    pub(crate) fn shares(&self, keys: &keyexpr) -> bool {
+        let includes = |shared: &KeyExpr<'_>| {
+            if keys.contains('*') { shared.includes(keys) } else { intersects(shared, keys) }
+        };
+        self.shared.iter().any(includes)
+    }
+
+    /// Returns the keys under which zenoh-ext's advanced publishers of the captured keys announce their caches.
+    pub(crate) fn caches(&self) -> KeyExpr<'static> {
+        KeyExpr::try_from(format!("{}/@adv/pub/**", self.keys)).expect("a key with further chunks is valid")
     }
 
     /// Returns the captured keys.
@@ -74,6 +102,9 @@ impl Capture {
 
     /// Returns the captured key that is stored at `stored`, if there is one.
     pub fn original_key(&self, stored: &ObjectKey) -> Option<KeyExpr<'static>> {
+        if self.series.is_some() && series::time_of(stored).is_some() {
+            return self.original_key(&ObjectKey { object: stored.object.clone(), entry: None });
+        }
         let id = stored.object.as_str().strip_prefix(&self.id_prefix)?;
         let object = unescape(id.strip_suffix(OWN_VALUE).unwrap_or(id))?;
         let entry = unescape(stored.entry.as_ref().map_or("", EntryName::as_str))?;

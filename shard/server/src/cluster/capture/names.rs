@@ -30,6 +30,16 @@ impl CapturedNames {
         (!captures.is_empty()).then_some(CapturedNames { captures, wanted: Some(keys) })
     }
 
+    /// Returns how long the samples of a stored key are kept, if it belongs to a series.
+    pub fn retention(&self, stored: &ObjectKey) -> Option<std::time::Duration> {
+        self.captures.iter().find(|capture| capture.original_key(stored).is_some())?.series
+    }
+
+    /// Returns whether the keys are series.
+    pub fn is_series(&self) -> bool {
+        self.captures.iter().any(|capture| capture.series.is_some())
+    }
+
     /// Returns whether the keys were narrowed.
     pub fn is_narrowed(&self) -> bool {
         self.wanted.is_some()

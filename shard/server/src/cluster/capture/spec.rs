@@ -36,12 +36,22 @@ pub struct CaptureSpec {
     /// first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strip_prefix: Option<bool>,
+    /// Keeps every sample for this long after its own time, instead of the last value of each key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<Period>,
 }
 
 impl CaptureSpec {
     /// Returns a capture of `keys` with the default settings.
     pub fn new(keys: impl Into<String>) -> Self {
-        CaptureSpec { keys: keys.into(), object_chunks: None, ttl: None, every: None, strip_prefix: None }
+        CaptureSpec {
+            keys: keys.into(),
+            object_chunks: None,
+            ttl: None,
+            every: None,
+            strip_prefix: None,
+            series: None,
+        }
     }
 
     /// Returns the chunks before the first wildcard, or before the last chunk if there is no wildcard.
@@ -76,7 +86,14 @@ impl CaptureSpec {
         if let Some(chunks) = self.object_chunks.filter(|chunks| !(1..=MAX_OBJECT_CHUNKS).contains(chunks)) {
             return Err(self.invalid(format!("has object_chunks {chunks}, must be 1 to {MAX_OBJECT_CHUNKS}")));
         }
-        let periods = [("ttl", self.ttl, MAX_AGE, "36500d"), ("every", self.every, MAX_EVERY, "1h")];
+        if self.series.is_some() && (self.object_chunks.is_some() || self.ttl.is_some()) {
+            return Err(self.invalid("is a series, which takes neither object_chunks nor ttl"));
+        }
+        let periods = [
+            ("series", self.series, MAX_AGE, "36500d"),
+            ("ttl", self.ttl, MAX_AGE, "36500d"),
+            ("every", self.every, MAX_EVERY, "1h"),
+        ];
         for (name, period, most, shown) in periods {
             let allowed = Duration::from_millis(1)..=most;
             if let Some(period) = period.filter(|period| !allowed.contains(&period.duration())) {

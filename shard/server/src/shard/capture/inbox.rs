@@ -12,7 +12,8 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
-use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint};
+use super::publishers::Publishers;
+use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
 use super::wildcard::Wildcard;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
@@ -24,6 +25,8 @@ use crate::state::{Change, ChangeKind, Mode};
 
 /// Budget used by a sample in addition to its value.
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
+/// About a millisecond, in NTP64.
+const CLOCK_TICK: u64 = 1 << 22;
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
@@ -39,8 +42,12 @@ pub(super) struct Budgets {
 pub(super) struct Get {
     pub(super) capture: Arc<Capture>,
     pub(super) query: Query,
+    /// The requested keys.
+    pub(super) keys: KeyExpr<'static>,
     /// The stored key, if the query has no wildcard.
     pub(super) key: Option<ObjectKey>,
+    /// Present in the query of an advanced subscriber.
+    pub(super) publishers: Option<Arc<Publishers>>,
     pub(super) _reservation: Reservation,
 }
 
@@ -62,6 +69,8 @@ pub(super) struct Received {
     commands: Vec<(Number, Vec<ObjectKey>, oneshot::Sender<()>)>,
     /// The latest commit time seen, and when it was seen.
     committed: (u64, Duration),
+    /// The time of arrival of the last sample of a series.
+    stamped: u64,
     swept: Duration,
     /// The uptime at which capturing began.
     began: Duration,
@@ -77,6 +86,7 @@ pub struct CaptureInbox {
     pub(super) captures: watch::Sender<Vec<Arc<Capture>>>,
     /// Notified when there is new work.
     pub(super) filled: Notify,
+    pub(super) publishers: Arc<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
     received: Mutex<Received>,
@@ -87,11 +97,17 @@ pub struct CaptureInbox {
 }
 
 impl CaptureInbox {
-    pub(super) fn new(collection: CollectionName, budgets: Budgets, now: fn() -> Arrival) -> Arc<Self> {
+    pub(super) fn new(
+        collection: CollectionName,
+        budgets: Budgets,
+        publishers: Arc<Publishers>,
+        now: fn() -> Arrival,
+    ) -> Arc<Self> {
         Arc::new(CaptureInbox {
             collection,
             captures: watch::Sender::default(),
             filled: Notify::new(),
+            publishers,
             budgets,
             now,
             received: Mutex::default(),
@@ -189,10 +205,27 @@ impl CaptureInbox {
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
-    pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>) {
+    pub(super) fn offer_sample(
+        &self,
+        capture: &Capture,
+        key: ObjectKey,
+        value: Option<Value>,
+        time: Option<u64>,
+    ) {
         let (role, bytes) = (self.role(), weight(value.as_ref()));
         let ([shared, spare], (mut received, arrival)) = (self.budgets(role), self.arrive());
         let (mut sample, mut place) = (HeldSample::new(capture, key.clone(), value, arrival), None);
+        if let Some(retention) = capture.series {
+            let now = (self.now)().wall;
+            // Samples that arrive within one tick of the clock need different names.
+            let is_same_tick = (now..now.saturating_add(CLOCK_TICK)).contains(&received.stamped);
+            received.stamped = if is_same_tick { received.stamped + 1 } else { now };
+            let time = time.unwrap_or(received.stamped);
+            (sample.time, sample.ttl) = (Some(time), remaining(retention, time, now));
+            if sample.ttl.is_none() {
+                return DropReason::InvalidTime.count(&self.collection, usize::from(role != Role::Following));
+            }
+        }
         sample.reservation = loop {
             if let Some(reservation) = shared.reserve(bytes) {
                 break Some(reservation);
@@ -276,6 +309,11 @@ impl CaptureInbox {
         }
         let (role, Arrival { uptime: now, wall }) = (self.role(), (self.now)());
         let is_serving = role == Role::Serving;
+        let is_series = self.captures.borrow().iter().any(|capture| capture.series.is_some());
+        let held_key = |key: &ObjectKey| ObjectKey {
+            object: key.object.clone(),
+            entry: key.entry.clone().filter(|_| !is_series),
+        };
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
         let (replay, mut received) = (self.replay(), self.lock());
         if is_marked {
@@ -290,10 +328,14 @@ impl CaptureInbox {
             wall.saturating_sub(ntp64(now.saturating_sub(received.began)))
         };
         let has_followed = is_marked && (role == Role::Following || received.has_followed);
-        let is_held = |key| received.backlog.delays(std::slice::from_ref(key), Number::MAX);
+        let is_held = |key| received.backlog.delays(&[held_key(key)], Number::MAX);
         let recent = changes
             .iter()
             .filter(|change| !is_serving || change.is_captured)
+            // In a series, commands and expiries concern other entries than the held samples.
+            .filter(|change| {
+                !is_series || (change.kind != ChangeKind::Delete && (change.is_captured || !is_marked))
+            })
             .filter(|change| change.time >= since || (has_followed && is_held(&change.key)))
             .collect::<Vec<_>>();
         if let Some(first) = recent.first().filter(|_| !is_serving) {
@@ -307,7 +349,7 @@ impl CaptureInbox {
             let fingerprint = (change.is_captured || !is_marked).then(|| fingerprint(value));
             received.backlog.confirm(
                 AppliedChange {
-                    key: change.key.clone(),
+                    key: held_key(&change.key),
                     is_captured: change.is_captured,
                     is_delete: value.is_none(),
                     fingerprint,

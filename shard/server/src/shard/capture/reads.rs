@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_shard_protocol::object::{ObjectKey, Value};
-use odgm_shard_protocol::protocol::parameters::shown;
-use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage::data::Direction;
+use odgm_transport::KeyExpr;
 use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
-use odgm_transport::{KeyExpr, intersects, keyexpr};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::inbox::{CaptureInbox, Get};
+use super::series;
+use super::wanted::{Wanted, parameter};
 use crate::Error;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -32,6 +33,9 @@ const GET_OVERHEAD_BYTES: usize = 512;
 /// Time after which a stream lets another one start.
 const SLOW_STREAM: Duration = Duration::from_secs(1);
 
+const INCOMPLETE: &str =
+    "the range begins before the retained history, so samples may be missing: see events.retain";
+
 /// A stored key with its value, or `None` for a delete, and the commit time.
 type Row = (ObjectKey, Option<Value>, u64);
 type Rows<'a> = Box<dyn Iterator<Item = crate::Result<Row>> + 'a>;
@@ -43,15 +47,28 @@ impl<R: Runtime> RequestHandler<R> {
         if query.payload.as_ref().is_some_and(|payload| !payload.is_empty()) {
             return;
         }
-        let (shard, is_wild) = (self.encoder.shard(), query.key.contains('*'));
+        let subscribed = query.key.strip_suffix("/@adv/**");
+        // A query for the cache of one publisher is left to that publisher.
+        if subscribed.is_none() && query.key.contains("/@adv/") && !capture.keys().contains("/@adv/") {
+            return;
+        }
+        let Ok(keys) =
+            subscribed.map_or_else(|| Ok(query.key.clone()), |keys| KeyExpr::try_from(keys.to_owned()))
+        else {
+            return;
+        };
+        let publishers = subscribed.map(|_| inbox.publishers.clone());
+        let (shard, is_wild) = (self.encoder.shard(), keys.contains('*'));
         let is_own =
             |key: &ObjectKey| capture.partitioner.partition(&key.object, shard.partitions) == shard.partition;
-        let key = (!is_wild).then(|| capture.stored_key(&query.key)).flatten().filter(is_own);
+        let key = (!is_wild).then(|| capture.stored_key(&keys)).flatten().filter(is_own);
         if !is_wild && key.is_none() {
             return;
         }
         match self.budget.reserve(query.key.len() + query.parameters.len() + GET_OVERHEAD_BYTES) {
-            Some(_reservation) => inbox.offer_get(Get { capture: capture.clone(), query, key, _reservation }),
+            Some(_reservation) => {
+                inbox.offer_get(Get { capture: capture.clone(), query, keys, key, publishers, _reservation })
+            }
             None => self.refuse(Plane::Data, query, refusal::busy("too many requests in flight")),
         }
     }
@@ -73,8 +90,12 @@ impl<R: Runtime> RequestHandler<R> {
                 return gets.into_iter().for_each(|get| self.refuse(Plane::Data, get.query, refused.clone()));
             }
         };
-        let (points, streams): (Vec<Get>, Vec<Get>) =
-            gets.into_iter().partition(|get| get.key.is_some() && time_parameter(&get.query).is_none());
+        let (points, streams): (Vec<Get>, Vec<Get>) = gets.into_iter().partition(|get| {
+            get.key.is_some()
+                && get.capture.series.is_none()
+                && get.publishers.is_none()
+                && parameter(&get.query, "_time").is_none()
+        });
         if !points.is_empty() {
             let (this, horizon) = (self.clone(), horizon.clone());
             R::seldom_blocking(move || match this.view(horizon) {
@@ -108,11 +129,8 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     async fn stream_captured(self: Arc<Self>, get: Get, horizon: Option<Horizon>, stop: CancellationToken) {
-        let parse = |text| TimeWindow::parse(text, R::wall_clock()).ok_or_else(|| shown(text));
-        let invalid =
-            |text| Refusal::parameter(format!("_time={text} is not a zenoh time range such as [now(-1h)..]"));
-        let window = match contain(|| time_parameter(&get.query).map(parse).transpose().map_err(invalid)) {
-            Ok(Ok(window)) => window,
+        let wanted = match contain(|| Wanted::parse(&get, R::wall_clock())) {
+            Ok(Ok(wanted)) => wanted,
             Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
         };
         let limits = self.limits.borrow().clone();
@@ -121,12 +139,11 @@ impl<R: Runtime> RequestHandler<R> {
         };
         let deadline = R::uptime() + limits.list_timeout;
         let mut streamed = Box::pin(R::blocking(move || {
-            let Get { capture, query, _reservation, .. } = get;
-            let (view, keys) = (self.view(horizon), query.key.clone());
-            let replies = query.stream();
+            let Get { query, _reservation, .. } = get;
+            let (view, replies) = (self.view(horizon), query.stream());
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
-            let send =
-                |view| contain(|| self.send_captured(&view, (&capture, &keys), window, &replies, is_over))?;
+            let check = || if is_over() { Err(Error::Timeout(limits.list_timeout)) } else { Ok(()) };
+            let send = |view| contain(|| self.send_captured(&view, &wanted, &replies, &check))?;
             match view.and_then(send) {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
                 Err(refused) => {
@@ -142,17 +159,32 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    /// Sends the current values, or with `window` the retained changes in it, preceded by the current values
-    /// in it whose changes are no longer retained.
+    /// Sends the samples of a series, the current values, or the retained changes in a window, preceded by the
+    /// current values in it whose changes are no longer retained.
     fn send_captured(
         &self,
         view: &ObjectView,
-        (capture, keys): (&Capture, &keyexpr),
-        window: Option<TimeWindow>,
+        wanted: &Wanted,
         replies: &ReplyStream,
-        is_over: impl Fn() -> bool,
+        check: &(dyn Fn() -> crate::Result<()> + Sync),
     ) -> Result<(), Refusal> {
-        let selection = capture.selection(keys);
+        let send = |key, value, time| {
+            let mut sample = self.captured_sample(key, value, time);
+            // An advanced subscriber drops a sample whose timestamp is older than that of another key.
+            sample.timestamp.take_if(|_| wanted.is_for_subscriber());
+            replies.send(Ok(sample)).inspect(|_| self.metrics.listed.increment(1)).is_ok()
+        };
+        if wanted.leaves(&wanted.keys) {
+            return Ok(());
+        }
+        if wanted.capture.series.is_some() {
+            return series::read(view, wanted, check, &mut |key, sample| {
+                send(key, Some(sample.value), sample.time)
+            })
+            .map_err(refusal::of);
+        }
+        let (capture, window) = (&wanted.capture, wanted.window.filter(|_| !wanted.is_for_subscriber()));
+        let selection = capture.selection(&wanted.keys);
         let history = view.history().map_err(refusal::of)?;
         let (mut changes, mut retained_since): (Rows<'_>, _) = (Box::new(std::iter::empty()), None);
         if let Some(window) = window.filter(|_| history.enabled) {
@@ -166,25 +198,24 @@ impl<R: Runtime> RequestHandler<R> {
             .map(|row| row.map(|(key, record)| (key, Some(record.value), record.time)))
             .filter(|row| !matches!((row, retained_since), (Ok((.., time)), Some(since)) if *time >= since));
         for row in values.chain(changes) {
-            let (stored, value, time) = row.map_err(refusal::of)?;
-            if is_over() {
-                return Err(Refusal::new(Code::Timeout, "the get timed out, or the shard is closing"));
-            }
-            let is_wanted = window.is_none_or(|window| window.contains(time))
+            let (stored, value, time) = check().and(row).map_err(refusal::of)?;
+            let is_wanted = wanted.window.is_none_or(|window| window.contains(time))
                 && value.as_ref().is_none_or(|value| value.encoding != Value::NONE_ENCODING)
                 && selection.contains(&stored);
             let key = is_wanted.then(|| capture.original_key(&stored)).flatten();
-            let Some(key) = key.filter(|key| intersects(keys, key)) else { continue };
-            if replies.send(Ok(self.captured_sample(key, value, time))).is_err() {
+            let Some(key) = key.filter(|key| wanted.includes(key)) else { continue };
+            if !send(key, value, time) {
                 break; // the caller is gone
             }
-            self.metrics.listed.increment(1);
         }
         let dropped = view.dropped_until().map_err(refusal::of)?;
         let dropped = dropped.map(|until| retained_since.map_or(until, |since| until.min(since)));
         match dropped.filter(|until| window.is_some_and(|window| !window.is_after(*until))) {
-Some(until) => Err(self.compacted("the range begins before the retained history, so samples may be missing: see events.retain", history.oldest).with("complete_since_unix_ms", unix_ms(until) + 1)),
-None => Ok(()), }
+            Some(until) => Err(self
+                .compacted(INCOMPLETE, history.oldest)
+                .with("complete_since_unix_ms", unix_ms(until) + 1)),
+            None => Ok(()),
+        }
     }
 
     /// Returns retained changes, oldest first, that include all those in `window`.
@@ -227,9 +258,4 @@ None => Ok(()), }
 fn time_of(view: &ObjectView, revision: u64, history: &HistoryBounds) -> crate::Result<Option<u64>> {
     let first = view.changes(revision, history.last, Direction::Forward).next().transpose()?;
     Ok(first.map(|change| change.time))
-}
-
-/// Returns zenoh's `_time` parameter. All others belong to the application, and are ignored.
-fn time_parameter(query: &Query) -> Option<&str> {
-    query.parameters.split(';').find_map(|pair| pair.strip_prefix("_time="))
 }

@@ -10,6 +10,7 @@ use odgm_transport::Session;
 use odgm_transport::session::{Declaration, Sample};
 
 use super::inbox::{Budgets, CaptureInbox};
+use super::publishers::Publishers;
 use super::sample::{Arrival, DropReason};
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -37,10 +38,11 @@ pub struct CapturingReplica {
 pub struct CaptureRouter {
     session: Arc<dyn Session>,
     budgets: Budgets,
+    publishers: Arc<Publishers>,
     now: fn() -> Arrival,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
-    /// By key expression.
-    subscriptions: Mutex<BTreeMap<String, Subscription>>,
+    /// By key expression, and whether it is a series.
+    subscriptions: Mutex<BTreeMap<(String, bool), Subscription>>,
 }
 
 #[derive(Debug)]
@@ -48,6 +50,7 @@ struct Subscription {
     /// Replaced without subscribing again, which could lose or repeat samples.
     route: Arc<RwLock<Route>>,
     _declared: Box<dyn Declaration>,
+    _publishers: Option<Box<dyn Declaration>>,
 }
 
 #[derive(Debug)]
@@ -69,12 +72,20 @@ impl CaptureRouter {
         let now = || Arrival { uptime: R::uptime(), wall: R::wall_clock() };
         let pair = || [bytes; 2].map(Budget::new);
         let budgets = Budgets { serving: pair(), holding: pair() };
-        CaptureRouter { session, budgets, now, inboxes: Mutex::default(), subscriptions: Mutex::default() }
+        CaptureRouter {
+            session,
+            budgets,
+            publishers: Arc::default(),
+            now,
+            inboxes: Mutex::default(),
+            subscriptions: Mutex::default(),
+        }
     }
 
     /// Returns the inbox of a replica.
     pub fn inbox(&self, group: GroupId, collection: &CollectionName) -> Arc<CaptureInbox> {
-        let new = || CaptureInbox::new(collection.clone(), self.budgets.clone(), self.now);
+        let new =
+            || CaptureInbox::new(collection.clone(), self.budgets.clone(), self.publishers.clone(), self.now);
         self.inboxes.lock().unpoisoned().entry(group).or_insert_with(new).clone()
     }
 
@@ -83,16 +94,18 @@ impl CaptureRouter {
     /// # Errors
     /// Fails if a subscription cannot be declared. The others are in effect; call it again later.
     pub fn route(&self, replicas: &[CapturingReplica]) -> odgm_transport::Result<()> {
-        let (mut routes, mut inboxes) = (BTreeMap::<String, Route>::new(), BTreeMap::new());
+        let (mut routes, mut inboxes) = (BTreeMap::<_, Route>::new(), BTreeMap::new());
         for CapturingReplica { group, collection, partition, partitions, captures } in replicas {
             let inbox = self.inbox(*group, collection);
             inbox.set_captures(captures);
             for capture in captures {
-                let route = routes.entry(capture.keys().to_string()).or_insert_with(|| {
-                    // Alerts on the increase of a counter need its initial value.
-                    DropReason::ALL.iter().for_each(|reason| reason.count(collection, 0));
-                    Route { capture: capture.clone(), layouts: BTreeMap::new() }
-                });
+                let route = routes
+                    .entry((capture.keys().to_string(), capture.series.is_some()))
+                    .or_insert_with(|| {
+                        // Alerts on the increase of a counter need its initial value.
+                        DropReason::ALL.iter().for_each(|reason| reason.count(collection, 0));
+                        Route { capture: capture.clone(), layouts: BTreeMap::new() }
+                    });
                 route.layouts.entry(*partitions).or_default().insert(*partition, inbox.clone());
             }
             inboxes.insert(*group, inbox);
@@ -117,16 +130,24 @@ impl CaptureRouter {
 
     fn subscribe(&self, route: Route) -> odgm_transport::Result<Subscription> {
         let keys = route.capture.keys().clone();
+        let watch = self.session.watch(&route.capture.caches(), self.publishers.handler());
+        let _publishers = watch
+            .inspect_err(|error| tracing::warn!(%keys, %error, "failed to watch for advanced publishers"))
+            .ok();
         let route = Arc::new(RwLock::new(route));
         let current = route.clone();
         let deliver = Arc::new(move |sample| current.read().unpoisoned().deliver(sample));
-        Ok(Subscription { route, _declared: self.session.subscribe(&keys, deliver)? })
+        Ok(Subscription { route, _publishers, _declared: self.session.subscribe(&keys, deliver)? })
     }
 }
 
 impl Route {
-    fn deliver<'a>(&'a self, Sample { key, payload, encoding, attachment, .. }: Sample) {
+    fn deliver<'a>(&'a self, Sample { key, payload, encoding, attachment, timestamp }: Sample) {
         let value = payload.map(|payload| Value { payload, encoding, attachment });
+        if self.capture.series.is_some() && (value.is_none() || key.contains('*')) {
+            return;
+        }
+        let time = timestamp.map(|timestamp| timestamp.time);
         if key.contains('*') {
             let offer = |inbox: &Arc<CaptureInbox>| {
                 inbox.offer_wildcard(self.capture.clone(), key.clone(), value.clone());
@@ -146,9 +167,9 @@ impl Route {
         let mut inboxes = self.layouts.iter().filter_map(of_layout);
         if let Some(first) = inboxes.next() {
             inboxes.for_each(|inbox: &Arc<CaptureInbox>| {
-                inbox.offer_sample(&self.capture, stored.clone(), value.clone())
+                inbox.offer_sample(&self.capture, stored.clone(), value.clone(), time)
             });
-            first.offer_sample(&self.capture, stored, value);
+            first.offer_sample(&self.capture, stored, value, time);
         }
     }
 }

@@ -4,18 +4,23 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::counter;
+use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_storage::data::Direction;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::capture::Capture;
+use crate::ntp::unix_ms;
 use crate::shard::budget::Reservation;
 use crate::shard::metrics::CAPTURE_DROPPED;
 use crate::state::{ObjectView, Step};
 
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
+
+/// How far the timestamp of a sample of a series may be ahead of the node's clock.
+const MAX_AHEAD_MS: u64 = 60_000;
 
 /// Maximum number of changes that [`last_changes`] searches for deletes.
 const SEARCHED_CHANGES: usize = 1 << 16;
@@ -36,6 +41,8 @@ pub(super) struct HeldSample {
     pub(super) value: Option<Value>,
     pub(super) ttl: Option<Duration>,
     pub(super) every: Option<Duration>,
+    /// The time that names the entry of a series. It is not part of `key`, because replicas may disagree on it.
+    pub(super) time: Option<u64>,
     pub(super) arrival: Arrival,
     pub(super) fingerprint: u64,
     /// `None` if the sample shares the value of one with wildcards.
@@ -50,6 +57,7 @@ impl HeldSample {
             value,
             ttl: capture.ttl,
             every: capture.every,
+            time: None,
             arrival,
             fingerprint,
             reservation: None,
@@ -62,7 +70,8 @@ impl HeldSample {
     }
 
     pub(super) fn step(&self) -> Step {
-        let (key, ttl_ms) = (self.key.clone(), self.ttl.map(millis));
+        let (mut key, ttl_ms) = (self.key.clone(), self.ttl.map(millis));
+        key.entry = self.time.map(series::name).or(key.entry);
         match self.value.clone() {
             Some(value) => Step::Put { key, value, ttl_ms },
             None => Step::Delete { key },
@@ -73,6 +82,13 @@ impl HeldSample {
     pub(super) fn due_by(&self) -> Duration {
         self.arrival.uptime + self.every.unwrap_or_default()
     }
+}
+
+/// Returns how much longer a series keeps a sample, or `None` if its time is too old or too far ahead.
+pub(super) fn remaining(retention: Duration, time: u64, now: u64) -> Option<Duration> {
+    let (time, now) = (unix_ms(time), unix_ms(now));
+    let left = time.saturating_add(millis(retention)).saturating_sub(now);
+    (left > 0 && time <= now + MAX_AHEAD_MS).then(|| Duration::from_millis(left))
 }
 
 /// A change that this replica applied while it was not serving.
@@ -128,6 +144,7 @@ pub(super) fn fingerprint(value: Option<&Value>) -> u64 {
 pub(super) enum DropReason {
     KeyTooLong,
     InvalidValue,
+    InvalidTime,
     Quota,
     DiskFull,
     Standby,
@@ -136,7 +153,8 @@ pub(super) enum DropReason {
 }
 
 impl DropReason {
-    pub(super) const ALL: [DropReason; 7] = [
+    pub(super) const ALL: [DropReason; 8] = [
+        DropReason::InvalidTime,
         DropReason::KeyTooLong,
         DropReason::InvalidValue,
         DropReason::Quota,
@@ -150,6 +168,7 @@ impl DropReason {
         let reason = match self {
             DropReason::KeyTooLong => "key_too_long",
             DropReason::InvalidValue => "invalid_value",
+            DropReason::InvalidTime => "invalid_time",
             DropReason::Quota => "quota",
             DropReason::DiskFull => "disk_full",
             DropReason::Standby => "standby",

@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
 use odgm_shard_protocol::object::Value;
-use odgm_transport::Session;
 use odgm_transport::session::Declaration;
+use odgm_transport::{KeyExpr, Session};
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::Number;
@@ -187,13 +187,14 @@ impl<R: Runtime> CaptureTask<R> {
         let (handler, session, inbox) = (self.handler.clone(), self.session.clone(), self.inbox.clone());
         let declared = R::blocking_on_network(move || {
             drop(former);
-            let serve = |capture: &Arc<Capture>| {
+            let serve = |capture: &Arc<Capture>, keys: &KeyExpr<'static>| {
                 let (handler, inbox, served) = (handler.clone(), inbox.clone(), capture.clone());
                 // Not complete: each partition has only some of the keys.
                 let offer = Arc::new(move |query| handler.offer_captured(&inbox, &served, query));
-                session.serve(capture.keys(), false, offer)
+                session.serve(keys, false, offer)
             };
-            let declared: odgm_transport::Result<Vec<_>> = captures.iter().map(serve).collect();
+            let declared: odgm_transport::Result<Vec<_>> =
+                captures.iter().flat_map(|it| [serve(it, it.keys()), serve(it, &it.caches())]).collect();
             declared.map(|declared| (captures, declared))
         });
         let declared = declared.await.map(|declared| self.queryables = declared);

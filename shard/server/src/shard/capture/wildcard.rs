@@ -54,6 +54,7 @@ impl Wildcard {
     pub(super) fn sample(&self, key: ObjectKey) -> HeldSample {
         let Wildcard { fingerprint, arrival, .. } = *self;
         HeldSample {
+            time: None,
             key,
             value: self.value.clone(),
             ttl: self.capture.ttl,

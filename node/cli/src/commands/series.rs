@@ -1,0 +1,105 @@
+//! `odgm history` for a key of a series.
+
+use std::collections::VecDeque;
+use std::time::SystemTime;
+
+use odgm_node_daemon::json::{sample_time, step_time};
+use odgm_shard_client::{ClientError, Consistency, GridClient, Listed, Selected};
+use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::capture::CapturedNames;
+
+use super::arguments::{History, KeyArgument};
+use crate::output::{self, Failure, Format};
+
+/// Samples per page.
+const PAGE: usize = 1000;
+
+/// Returns the collection and the object of the series that the key names, if any.
+pub(super) async fn find(
+    client: &GridClient,
+    history: &History,
+) -> Result<Option<(CollectionName, ObjectKey)>, Failure> {
+    let KeyArgument { collection, key, path } = &history.key;
+    let whole = format!("{collection}/{path}");
+    let stored = |names: &CapturedNames, name: &str| names.matching(name)?.stored()?.parse().ok();
+    let named = match client.captures(collection).await {
+        Err(error) if error.code().is_some() => None,
+        specs => Some(CapturedNames::new(&specs?)),
+    };
+    if let Some(names) = named.as_ref().filter(|names| names.is_series()) {
+        let object = stored(names, path)
+            .or_else(|| stored(names, &whole))
+            .or_else(|| key.entry.is_none().then(|| key.clone()));
+        let unknown = || Failure::Usage(format!("collection {collection} captures no key {path}"));
+        return Ok(Some((collection.clone(), object.ok_or_else(unknown)?)));
+    }
+    if named.is_none() || history.since.is_some() || history.until.is_some() || history.step.is_some() {
+        for (other, specs) in client.all_captures().await? {
+            let names = CapturedNames::new(&specs);
+            if let Some(object) = stored(&names, &whole).filter(|_| names.is_series()) {
+                return Ok(Some((other, object)));
+            }
+        }
+    }
+    if history.step.is_none() {
+        return Ok(None);
+    }
+    let message = format!("--step needs a series, but none that this login can see captures {whole}");
+    Err(ClientError::Refused(Refusal::new(Code::Unsupported, message)).into())
+}
+
+pub(super) async fn print(
+    client: &GridClient,
+    format: Format,
+    (collection, key): (CollectionName, ObjectKey),
+    history: &History,
+) -> Result<(), Failure> {
+    let selected = Selected {
+        collection: collection.clone(),
+        pattern: format!("{key}/*"),
+        partition: Some(client.partition(&collection, &key.object).await?),
+        values: true,
+        consistency: Consistency::Strongest,
+        page: PAGE,
+        find: None,
+    };
+    let (start, stop) = (history.since.map_or(0, ntp64), history.until.map_or(u64::MAX, ntp64));
+    let mut lister =
+        client.list(selected).start(series::name(start).as_str()).stop(series::name(stop).as_str());
+    if let Some(step) = history.step {
+        lister = lister.step(step, history.of.as_deref());
+    }
+    let (mut newest, mut is_empty) = (VecDeque::new(), true);
+    let mut show = |sample: Listed| {
+        let time = if history.step.is_some() { step_time(&sample) } else { sample_time(&sample) };
+        let Some(time) = time else { return Ok(()) };
+        let separator = if std::mem::take(&mut is_empty) { '[' } else { ',' };
+        if format == Format::Text {
+            return output::line([time.as_bytes(), b"\t", &sample.found.value].concat());
+        }
+        let mut shown = output::found_json(&collection, None, &sample.key, &sample.found, true);
+        shown["time"] = time.into();
+        output::raw(format!("{separator}\n{shown}").as_bytes())
+    };
+    while let Some(page) = lister.next_page().await? {
+        newest.extend(page.objects);
+        match history.limit {
+            Some(limit) => drop(newest.drain(..newest.len().saturating_sub(limit))),
+            None => newest.drain(..).try_for_each(&mut show)?,
+        }
+    }
+    newest.into_iter().try_for_each(show)?;
+    match format {
+        Format::Json => output::line(if is_empty { "[]" } else { "\n]" })?,
+        Format::Text if is_empty => output::say(&format!("{collection}/{key} has no sample in that range")),
+        Format::Text => {}
+    }
+    Ok(())
+}
+
+fn ntp64(time: SystemTime) -> u64 {
+    let nanoseconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+    u64::try_from((nanoseconds << 32) / 1_000_000_000).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,82 @@
+//! What a get on captured keys asks for. Parameters that are not read here belong to the application.
+
+use odgm_shard_protocol::model::series::Thinning;
+use odgm_shard_protocol::protocol::parameters::shown;
+use odgm_shard_protocol::protocol::{Refusal, request};
+use odgm_transport::session::Query;
+use odgm_transport::time_window::TimeWindow;
+use odgm_transport::{KeyExpr, intersects, keyexpr};
+use std::sync::Arc;
+
+use super::inbox::Get;
+use super::publishers::Publishers;
+use crate::cluster::capture::Capture;
+
+/// Maximum number of samples of a key for an advanced subscriber, which buffers all of them.
+const MAX_HISTORY: usize = 1000;
+
+#[derive(Debug)]
+pub(super) struct Wanted {
+    pub(super) capture: Arc<Capture>,
+    pub(super) keys: KeyExpr<'static>,
+    pub(super) window: Option<TimeWindow>,
+    pub(super) thinning: Option<Thinning>,
+    /// The number of newest samples of each key, unless all in the window are wanted.
+    pub(super) newest: Option<usize>,
+    publishers: Option<Arc<Publishers>>,
+}
+
+impl Wanted {
+    /// `now` is NTP64.
+    pub(super) fn parse(
+        Get { capture, query, keys, publishers, .. }: &Get,
+        now: u64,
+    ) -> Result<Self, Refusal> {
+        let invalid = |text| {
+            Refusal::parameter(format!(
+                "_time={} is not a zenoh time range such as [now(-1h)..]",
+                shown(text)
+            ))
+        };
+        let window = parameter(query, "_time")
+            .map(|text| TimeWindow::parse(text, now).ok_or_else(|| invalid(text)))
+            .transpose()?;
+        let thinning = if capture.series.is_some() { request::thinning(&query.parameters)? } else { None };
+        // Without `_time`, zenoh would pass on only one reply for each key.
+        if thinning.is_some() && window.is_none() {
+            return Err(Refusal::parameter("step requires _time, such as _time=[now(-1d)..]"));
+        }
+        let depth =
+            parameter(query, "_max").and_then(|max| max.parse().ok()).unwrap_or(MAX_HISTORY).min(MAX_HISTORY);
+        let newest = if publishers.is_some() { Some(depth) } else { window.is_none().then_some(1) };
+        Ok(Wanted {
+            capture: capture.clone(),
+            keys: keys.clone(),
+            window,
+            thinning,
+            newest,
+            publishers: publishers.clone(),
+        })
+    }
+
+    pub(super) fn is_for_subscriber(&self) -> bool {
+        self.publishers.is_some()
+    }
+
+    /// Returns whether another capture answers for all of `keys`. Of two captures, the series answers for the past.
+    pub(super) fn leaves(&self, keys: &keyexpr) -> bool {
+        let is_past = self.window.is_some() || self.is_for_subscriber();
+        is_past != self.capture.series.is_some() && self.capture.shares(keys)
+    }
+
+    /// Returns whether this capture answers for a key.
+    pub(super) fn includes(&self, keys: &keyexpr) -> bool {
+        intersects(&self.keys, keys)
+            && !self.leaves(keys)
+            && !self.publishers.as_ref().is_some_and(|publishers| publishers.any_of(keys))
+    }
+}
+
+pub(super) fn parameter<'a>(query: &'a Query, name: &str) -> Option<&'a str> {
+    query.parameters.split(';').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
