@@ -75,7 +75,10 @@ fn run(cli: Cli) -> u8 {
             | Command::Bench(Bench::Kv(_) | Bench::Compare(_) | Bench::Events(_) | Bench::EchoServer { .. })
     );
     // A large write to a frozen node blocks one of zenoh's sending threads.
-    let loads = matches!(&cli.command, Command::Import(_) | Command::Restore(_) | Command::Mirror(_));
+    let loads = matches!(
+        &cli.command,
+        Command::Import(_) | Command::Restore(_) | Command::Mirror(_) | Command::Sync(_)
+    );
     if (serves || loads)
         && let Err(error) = odgm_transport::zenoh::prepare_runtime()
     {
@@ -106,7 +109,7 @@ fn run(cli: Cli) -> u8 {
 async fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { common, command } = cli;
     match command {
-        Command::Start(start) => return start::run(start).await,
+        Command::Start(start) => return Box::pin(start::run(start)).await,
         Command::Config(Config::Show(layers)) => configuration::show(&layers, common.output)?,
         Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
         Command::Access(Access::Test(test)) => return access::test(&test, common.output),
@@ -121,6 +124,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Import(import) => import::run(&common, import).await?,
         Command::Export(export) => export::run(&common, export).await?,
         Command::Mirror(mirror) => mirror::run(&common, mirror).await?,
+        Command::Sync(sync) => Box::pin(mirror::sync::run(&common, sync)).await?,
         Command::Lock(lock) => return lock::run(&common, lock).await,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
@@ -204,6 +208,7 @@ async fn ask(connected: &session::Connected, common: &Common, mut command: Comma
         | Command::Import(_)
         | Command::Export(_)
         | Command::Mirror(_)
+        | Command::Sync(_)
         | Command::Lock(_)
         | Command::LockedCommand(_)
         | Command::Snapshot(Snapshot::Verify { .. })

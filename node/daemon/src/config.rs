@@ -35,6 +35,7 @@ mod reload;
 pub(crate) mod secret;
 mod slips;
 mod storage;
+mod sync;
 
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub use document::Document;
@@ -53,6 +54,7 @@ pub use secret::Password;
 pub use storage::{
     DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, SnapshotOptions, StorageOptions,
 };
+pub use sync::{SYNC_STATE, SyncOptions, SyncSide, id_prefix};
 
 /// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
 /// the budgets down to fit less.
@@ -80,6 +82,8 @@ pub struct NodeConfig {
     /// Differences from existing collections are reported, never applied. Defaults to a single collection,
     /// `default`, with one replica.
     pub collections: Vec<CollectionSpec>,
+    /// Objects that `odgm start` keeps equal with another cluster, as `odgm sync` does.
+    pub sync: Vec<SyncOptions>,
     /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
     pub captures: BTreeMap<String, Vec<CaptureSpec>>,
     /// The `storage` of those collections by name, unless it is the default.
@@ -100,6 +104,7 @@ impl Default for NodeConfig {
             raft: RaftOptions::default(),
             limits: LimitOptions::default(),
             collections: vec![default_collection()],
+            sync: Vec::new(),
             captures: BTreeMap::new(),
             collection_storage: BTreeMap::new(),
             partition_by: BTreeMap::new(),
@@ -142,6 +147,8 @@ struct Written {
     raft: RaftOptions,
     limits: LimitOptions,
     collections: Vec<CollectionDefinition>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sync: Vec<SyncOptions>,
 }
 
 impl Default for Written {
@@ -163,17 +170,19 @@ impl From<NodeConfig> for Written {
             raft,
             limits,
             collections: _,
+            sync,
             captures: _,
             collection_storage: _,
             partition_by: _,
         } = config;
-        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections }
+        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync }
     }
 }
 
 impl From<Written> for NodeConfig {
     fn from(written: Written) -> Self {
-        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections } = written;
+        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync } =
+            written;
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
         let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
         let chosen = collections.iter().filter(|it| !it.storage.is_default());
@@ -191,6 +200,7 @@ impl From<Written> for NodeConfig {
             raft,
             limits,
             collections,
+            sync,
             captures,
             collection_storage,
             partition_by,

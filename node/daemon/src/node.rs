@@ -171,6 +171,11 @@ impl Node {
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
+    /// Returns a session for a client inside this process, to which no access control applies.
+    pub fn local_session(&self) -> Arc<dyn Session> {
+        Arc::new(crate::clients::local_session::LocalSession(self.context.clients.clone()))
+    }
+
     /// Returns the status of the node, its shards and its storage layers.
     pub fn status(&self) -> serde_json::Value {
         status::status(&self.context)

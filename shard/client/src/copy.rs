@@ -39,11 +39,20 @@ pub struct CopyOptions {
     pub history: bool,
     /// The lock of the mirror that a [`Loader`] writes for. See [`Loader::take_over`]. Requires `history`.
     pub fence: Option<Fence>,
+    /// Whether a [`Loader`] sends a command for each key, as a role for only some objects must. The keys of an
+    /// object are then not written atomically, and the other options do not apply.
+    pub per_key: bool,
 }
 
 impl Default for CopyOptions {
     fn default() -> Self {
-        CopyOptions { max_outage: Duration::from_secs(120), restoring: false, history: true, fence: None }
+        CopyOptions {
+            max_outage: Duration::from_secs(120),
+            restoring: false,
+            history: true,
+            fence: None,
+            per_key: false,
+        }
     }
 }
 

@@ -41,6 +41,12 @@ impl Put {
     }
 }
 
+impl From<odgm_shard_protocol::object::Value> for Put {
+    fn from(value: odgm_shard_protocol::object::Value) -> Self {
+        Put { encoding: value.encoding, attachment: value.attachment, ..Put::value(value.payload) }
+    }
+}
+
 /// The precondition of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PutCondition {
@@ -214,7 +220,33 @@ impl GridClient {
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
-        let sample = self.command(collection, key, Request::of(edit, &condition)?, &rid).await?;
+        self.acknowledged(collection, key, Request::of(edit, &condition)?, rid).await
+    }
+
+    /// Like [`GridClient::edit`], for a condition that refers to an incarnation.
+    ///
+    /// # Errors
+    /// `COMPACTED` if the revisions of the collection have restarted since. Otherwise as [`GridClient::put`].
+    pub async fn edit_in(
+        &self,
+        (collection, incarnation): (&CollectionName, [u8; 16]),
+        key: &ObjectKey,
+        edit: Edit,
+        condition: Condition,
+        rid: String,
+    ) -> Result<Acknowledged> {
+        self.acknowledged(collection, key, Request::of(edit, &condition)?.in_incarnation(incarnation), rid)
+            .await
+    }
+
+    async fn acknowledged(
+        &self,
+        collection: &CollectionName,
+        key: &ObjectKey,
+        request: Request,
+        rid: String,
+    ) -> Result<Acknowledged> {
+        let sample = self.command(collection, key, request, &rid).await?;
         let numbers = wire::attachment(&sample)?;
         Ok(Acknowledged {
             rid,
@@ -332,7 +364,8 @@ impl GridClient {
     }
 
     /// Returns a clone with another deadline and another timeout per attempt.
-    pub(super) fn with_timeouts(&self, deadline: Duration, attempt: Duration) -> Self {
+    #[must_use]
+    pub fn with_timeouts(&self, deadline: Duration, attempt: Duration) -> Self {
         let mut client = self.clone();
         client.options = Arc::new(ClientOptions { deadline, attempt, keys: self.options.keys.clone() });
         client

@@ -33,12 +33,13 @@ use crate::output::Format;
 
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot, Status};
 pub(super) use backup::{Backup, Restore};
+pub(super) use contexts::Context;
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
 pub(super) use lists::{History, List, WatchArguments};
 pub(super) use lock::{Lock, LockedCommand};
-pub(super) use mirror::Mirror;
+pub(super) use mirror::{Mirror, SyncArguments};
 pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
 pub(super) use records::*;
 pub(super) use recover::Recover;
@@ -139,6 +140,26 @@ pub struct Common {
     pub timeout: Duration,
 }
 
+impl Common {
+    /// Returns the options for a second cluster.
+    pub(super) fn of_context(context: Context, timeout: Duration) -> Self {
+        let Context { connect, root, user, password_file, cacert, cert, key: private_key } = context;
+        let root = root.unwrap_or_else(|| "odgm".to_owned());
+        Common {
+            context: None,
+            connect,
+            user,
+            password_file,
+            cacert,
+            cert,
+            private_key,
+            root,
+            output: Format::Json,
+            timeout,
+        }
+    }
+}
+
 fn period(text: &str) -> Result<Duration, String> {
     text.parse().map(Period::duration).map_err(|forms: &str| format!("expected {forms}"))
 }
@@ -192,6 +213,8 @@ pub enum Command {
     Restore(Restore),
     /// Keep a collection of another cluster equal to one of this cluster.
     Mirror(Mirror),
+    /// Keep objects equal with another cluster in both directions, also across outages.
+    Sync(SyncArguments),
     /// Turn the data of one stopped node into a working cluster, after the other nodes were lost.
     Recover(Recover),
     /// The same as `cluster status`.

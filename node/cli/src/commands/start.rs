@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
+use futures_util::future::maybe_done;
 use odgm_node_daemon::config::{HttpOptions, MemoryLimit, NodeConfig, ReloadedAccess};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
@@ -17,6 +18,8 @@ use crate::output::{self, Failure};
 
 /// Time after the first signal during which a second one is ignored.
 const SECOND_SIGNAL_AFTER: std::time::Duration = std::time::Duration::from_secs(2);
+/// Time for the syncs to release their locks.
+const SYNC_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Runs a node until it gets a signal, or fails.
 pub(super) async fn run(start: Start) -> Result<u8, Failure> {
@@ -125,6 +128,9 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
             tracing::info!("ready");
         }
     };
+    let stop_syncs = CancellationToken::new();
+    let mut syncs =
+        Box::pin(maybe_done(super::mirror::sync::run_configured(node, first.clone(), &stop_syncs)));
     let is_file = layers.config.as_ref().is_some_and(|file| file.is_file());
     let access = node.reload_access(Arc::new(move || match &layers.config {
         // A pipe can be read only once.
@@ -132,10 +138,10 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
         file => NodeConfig::reload_access(file.as_deref(), &configuration::environment(), &layers.settings),
     }));
     let running = async {
-        tokio::join!(ready, access);
+        tokio::join!(ready, access, &mut syncs);
         std::future::pending::<()>().await;
     };
-    tokio::select! {
+    let code = tokio::select! {
         () = signalled(terminate) => output::DONE,
         failure = node.failed() => {
             let code = if matches!(failure, node::Failure::Storage(_)) { output::STORAGE } else { output::REFUSED };
@@ -143,7 +149,11 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
             code
         }
         () = running => output::DONE,
-    }
+    };
+    stop_syncs.cancel();
+    // A lock that is not released in time expires.
+    let _ = tokio::time::timeout(SYNC_GRACE, syncs).await;
+    code
 }
 
 type Signals = [tokio::signal::unix::Signal; 2];

@@ -96,6 +96,10 @@ impl NodeConfig {
         self.check_limits(&mut faults);
         self.check_collections(&mut faults);
         self.check_captures(&mut faults);
+        for (n, sync) in self.sync.iter().enumerate() {
+            sync.problems(&self.sync[..n])
+                .for_each(|(key, problem)| faults.add(&format!("sync.{n}.{key}"), problem));
+        }
         faults.0.extend(self.access.iter().flat_map(|access| access.check(self)));
         faults.0
     }

@@ -9,10 +9,11 @@ use odgm_node_daemon::config::NodeConfig;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
+    "node/daemon/src/config/sync.rs",
     "node/daemon/src/config/access.rs",
     "shard/server/src/cluster/capture/spec.rs",
     "shard/server/src/cluster/collection.rs",
@@ -140,6 +141,7 @@ fn the_configuration_page_matches_the_doc_comments() {
     defaults["collections"] = serde_json::to_value(&given.collections[0]).unwrap();
     defaults["collections"]["name"] = Value::Null;
     defaults["collections"]["storage"] = "disk".into();
+    defaults["sync"] = serde_json::to_value(odgm_node_daemon::config::SyncOptions::default()).unwrap();
 
     let mut tables = String::new();
     for section in &types["NodeConfig"] {

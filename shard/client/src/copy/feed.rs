@@ -48,8 +48,22 @@ impl Feed {
         partition: Partition,
         from: Place,
     ) -> Result<Self> {
+        Feed::matching(client, collection, "**", partition, from).await
+    }
+
+    /// Like [`Feed::open`], for the keys that match a pattern.
+    ///
+    /// # Errors
+    /// As [`Feed::open`].
+    pub async fn matching(
+        client: &GridClient,
+        collection: &CollectionName,
+        pattern: &str,
+        partition: Partition,
+        from: Place,
+    ) -> Result<Self> {
         let mut watch =
-            Resumed::open(client, collection, "**", Some(partition), Start::Exact(from.next)).await?;
+            Resumed::open(client, collection, pattern, Some(partition), Start::Exact(from.next)).await?;
         // The checks suffice to find a failed node. Probes would be most of the traffic of an idle feed.
         watch.live.monitored.clear();
         let mut feed = Feed { watch, partition, pace: Pace::up_to(BATCH_CHANGES) };

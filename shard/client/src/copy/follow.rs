@@ -20,6 +20,7 @@ pub struct Follower {
     client: GridClient,
     collection: CollectionName,
     partition: Partition,
+    pattern: String,
     pace: Pace,
     /// The average size of the changes in the last page that had any.
     change_bytes: usize,
@@ -44,7 +45,20 @@ impl Follower {
     /// Creates a follower. Sends no request.
     pub fn new(client: &GridClient, collection: &CollectionName, partition: Partition) -> Self {
         let (client, collection) = (client.clone(), collection.clone());
-        Follower { client, collection, partition, pace: Pace::up_to(MAX_CHANGES), change_bytes: 1 }
+        Follower {
+            client,
+            collection,
+            partition,
+            pattern: "**".to_owned(),
+            pace: Pace::up_to(MAX_CHANGES),
+            change_bytes: 1,
+        }
+    }
+
+    /// Returns only the changes of the keys that match a pattern.
+    #[must_use]
+    pub fn matching(self, pattern: &str) -> Self {
+        Follower { pattern: pattern.to_owned(), ..self }
     }
 
     /// Returns the page that starts at a position. It is empty if there is no change yet. Cancel-safe.
@@ -59,7 +73,7 @@ impl Follower {
         let mut parameters = vec![("from", first.as_str()), ("limit", count.as_str())];
         parameters.extend(from.incarnation.as_deref().map(|incarnation| ("incarnation", incarnation)));
         let started = Instant::now();
-        let replayed = self.client.replay(&self.collection, self.partition, "**", &parameters).await;
+        let replayed = self.client.replay(&self.collection, self.partition, &self.pattern, &parameters).await;
         let (events, end) = replayed.inspect_err(|error| {
             if matches!(error, ClientError::Unknown { .. }) {
                 self.pace.record(limit, started.elapsed());

@@ -16,7 +16,7 @@ use super::pace::Pace;
 use super::{CopyOptions, Takeover, Write};
 use crate::retry::Retry;
 use crate::write::Request;
-use crate::{ClientError, GridClient, Result, wire};
+use crate::{ClientError, Condition, Edit, GridClient, Put, Result, wire};
 
 /// Number of keys and of bytes at which a transaction is sent.
 const BATCH_KEYS: usize = 2048;
@@ -195,12 +195,29 @@ impl Target {
         }
     }
 
+    /// The `expiry_ms` of the write is a time to live.
+    async fn store_key(&self, client: &GridClient, Write { key, value, expiry_ms }: Write) -> Result<()> {
+        let ttl = (expiry_ms > 0).then(|| format!("{expiry_ms}ms"));
+        let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
+        client.edit(&self.collection, &key, edit, Condition::None, None).await.map(drop)
+    }
+
     /// Sends a batch until it is acknowledged.
     async fn store(&self, partition: Partition, batch: &Batch, takeover: Option<Takeover>) -> Result<()> {
         let options = self.client.options();
         // A transfer over a slow link must be able to finish within one attempt.
         let attempt = options.attempt + odgm_transport::link::longest_way(batch.bytes());
         let client = self.client.with_timeouts(options.deadline.max(attempt), attempt);
+        if self.options.per_key {
+            let writes = batch.writes_at(SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis));
+            // A repeated attempt would wait behind the other commands of a slow link, and add to them.
+            let client = client.with_timeouts(client.options().deadline, client.options().deadline);
+            return futures_util::future::try_join_all(
+                writes.into_iter().map(|write| self.store_key(&client, write)),
+            )
+            .await
+            .map(drop);
+        }
         let key = options.keys.partition(Plane::Command, &self.collection, partition);
         let (mut retry, mut unanswered) = (Retry::copy(self.options.max_outage), None);
         loop {

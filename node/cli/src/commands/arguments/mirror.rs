@@ -1,9 +1,9 @@
-//! `odgm mirror`.
+//! `odgm mirror` and `odgm sync`.
 
 use std::time::Duration;
 
 use clap::Args;
-use odgm_node_daemon::config::Period;
+use odgm_node_daemon::config::{Period, SyncSide, id_prefix};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::contexts::{self, Context};
@@ -22,6 +22,12 @@ pub struct Mirror {
     /// The name of the collection in the target cluster. By default the same name.
     #[arg(long = "as", value_parser = collection, value_name = "NAME")]
     pub name: Option<CollectionName>,
+    /// Read, compare and delete only the objects whose ids begin with this prefix.
+    #[arg(long, value_parser = id_prefix, value_name = "PREFIX", conflicts_with = "standby")]
+    pub objects: Option<String>,
+    /// Keep in the target what is deleted or expires in the source.
+    #[arg(long)]
+    pub keep_deleted: bool,
     /// Exit when the target has all changes from before the start.
     #[arg(long)]
     pub once: bool,
@@ -58,6 +64,43 @@ impl Mirror {
     /// Reads the connection settings of the target cluster.
     pub(in crate::commands) fn target_context(&self) -> Result<Context, String> {
         contexts::named(&self.to, contexts::file()).map_err(|problem| format!("--to {}: {problem}", self.to))
+    }
+}
+
+/// `odgm sync`.
+#[derive(Debug, Args)]
+pub struct SyncArguments {
+    /// The collection, which has the same name in both clusters.
+    #[arg(value_parser = collection, required_unless_present = "conflicts")]
+    pub collection: Option<CollectionName>,
+    /// The context of the site, in ~/.config/odgm/contexts.yaml.
+    #[arg(long, value_name = "CONTEXT", required_unless_present = "conflicts")]
+    pub with: Option<String>,
+    /// The prefix of the ids to keep equal.
+    #[arg(long, value_parser = id_prefix, value_name = "PREFIX", required_unless_present = "conflicts")]
+    pub objects: Option<String>,
+    /// The side that wins a conflict.
+    #[arg(long, value_enum, default_value_t, value_name = "SIDE")]
+    pub prefer: SyncSide,
+    /// Exit when both sides have all changes from before the start.
+    #[arg(long)]
+    pub once: bool,
+    /// List the values that lost a conflict in the last 30 days, and exit.
+    #[arg(long, conflicts_with = "once")]
+    pub conflicts: bool,
+    /// How long the lock of this sync outlives the program if it is killed.
+    #[arg(long, default_value = "20s", value_parser = lock_ttl, value_name = "DURATION")]
+    pub lock_ttl: Duration,
+    /// The time between status lines, and between checks for missed changes while nothing changes.
+    #[arg(long, default_value = "10s", value_parser = period, value_name = "DURATION")]
+    pub interval: Duration,
+}
+
+impl SyncArguments {
+    /// Reads the connection settings of the site.
+    pub(in crate::commands) fn site_context(&self) -> Result<Context, String> {
+        let name = self.with.as_deref().unwrap_or_default();
+        contexts::named(name, contexts::file()).map_err(|problem| format!("--with {name}: {problem}"))
     }
 }
 

@@ -9,9 +9,10 @@ use odgm_shard_client::Lock;
 use odgm_shard_protocol::object::Partition;
 use tokio::sync::watch;
 
+use super::driver::release;
 use super::partition::{Checks, Track};
 use super::pools::Pools;
-use super::prepare::{Plan, Prepared, release};
+use super::prepare::{Plan, Prepared};
 use super::problem::{Problem, Retry, Side};
 
 /// Interval at which each partition is checked for missed changes: while the source changes, and at most.
@@ -56,11 +57,11 @@ pub(super) async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Res
         // After a pause of this process, nothing may be written before the lock is checked.
         biased;
         () = lock.lost() => return Err(Side::Target.problem(Retry::Always, "the lock was lost")),
-        () = plan.stop.cancelled() => Ok(()),
+        () = plan.driver.stop.cancelled() => Ok(()),
         never = pace_checks(&checks, plan, [busy, idle]) => match never {},
         ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
     };
-    if ended.is_err() || plan.stop.is_cancelled() {
+    if ended.is_err() || plan.driver.stop.is_cancelled() {
         // If this fails, the next attempt repeats the changes since the last checkpoint.
         let _ = tokio::time::timeout(LAST_CHECKPOINT, store.store(plan.status, source)).await;
     }

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::compare::{Comparison, Difference, Present, Reading, Wanted};
 use super::end::End;
 use super::problem::{Problem, Side};
+use super::subset::Subset;
 use crate::commands::arguments::Mirror;
 use crate::commands::progress::{self, Stream, counted};
 use crate::output::{self, Failure, Format};
@@ -38,19 +39,24 @@ pub(super) async fn compare(
     target: &GridClient,
     arguments: &Mirror,
 ) -> Result<Compared, Problem> {
-    let source = End::find(Side::Source, source, &arguments.collection).await?;
-    let target = End::find(Side::Target, target, arguments.target_name()).await?;
+    let subset = Subset::new(arguments.target_name(), arguments.objects.as_deref());
+    let mut source = End::find(Side::Source, source, &arguments.collection, &subset).await?;
+    let target = End::find(Side::Target, target, arguments.target_name(), &subset).await?;
+    if arguments.keep_deleted {
+        source.keep_deleted_in(&target).await?;
+    }
     target.check_is_not(&source)?;
     let mut compared = Compared::default();
     for partition in (0..source.partitions()).map(Partition) {
         let present = Present::of_partition(&source, &target, partition, Reading::Values);
-        let mut comparison = Comparison::new(Wanted::open(&source, partition, "**").await?, present);
+        let mut comparison =
+            Comparison::new(Wanted::open(&source, partition, &subset.pattern()).await?, present);
         while let Some((key, difference)) = comparison.next_difference().await? {
             let (count, name) = match difference {
                 Difference::None => (&mut compared.equal, None),
                 Difference::Content => (&mut compared.different, Some("different")),
                 Difference::Missing => (&mut compared.missing, Some("missing")),
-                Difference::Extra => (&mut compared.extra, Some("extra")),
+                Difference::Extra => (&mut compared.extra, (!arguments.keep_deleted).then_some("extra")),
             };
             *count += 1;
             let name = name.filter(|_| *count <= NAMED);

@@ -11,7 +11,7 @@ use odgm_shard_client::{Found, Listed, Lister};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::end::{End, next_page};
+use super::end::{End, Kept, next_page};
 use super::problem::{At, Problem, Retry, Side};
 
 /// The difference up to which two deadlines are equal. The target's is later by the duration of its write.
@@ -28,6 +28,7 @@ pub(super) struct Wanted {
     reader: Reader,
     keys: VecDeque<Listed>,
     is_finished: bool,
+    kept: Option<Kept>,
     /// The revision and the incarnation of the first page.
     pub(super) revision: u64,
     pub(super) incarnation: String,
@@ -39,7 +40,7 @@ impl Wanted {
         let mut reader = source.reader(partition, pattern);
         let page = next_page(&mut reader).await.at(Side::Source)?.expect("a reader returns a first page");
         let (keys, revision, incarnation) = (page.objects.into(), page.revision, page.incarnation);
-        Ok(Wanted { reader, keys, is_finished: false, revision, incarnation })
+        Ok(Wanted { reader, keys, is_finished: false, kept: source.kept.clone(), revision, incarnation })
     }
 
     /// Fails if the keys come from another history than expected.
@@ -124,7 +125,7 @@ impl Present {
         // transfers less than reading them.
         let is_cheap = divisor == sources && count <= VALUE_READERS;
         let pages = |related| match reading == Reading::Values || (reading == Reading::Cheapest && is_cheap) {
-            true => Pages::Values(target.reader(related, "**")),
+            true => Pages::Values(target.reader(related, &target.subset.pattern())),
             false => Pages::Keys(target.keys(related, (LISTED_KEYS / count).min(1024))),
         };
         Present::new(related.map(pages), (partition, sources, partitioner))
@@ -259,6 +260,9 @@ impl Comparison {
         while self.wanted.needs_page() {
             self.wanted.fetch().await?;
         }
+        if let Some((kept, next)) = self.wanted.kept.as_ref().zip(self.wanted.keys.front_mut()) {
+            next.found.expires_unix_ms = kept.deadline(&next.key);
+        }
         let wanted = self.wanted.keys.front().map(|listed| &listed.key);
         Ok(match self.present.take_up_to(wanted).await? {
             Some((key, _)) if Some(&key) != wanted => Some(Pair::Extra(key)),
@@ -271,7 +275,7 @@ impl Comparison {
     }
 
     fn delete(&mut self, key: ObjectKey) -> Option<Write> {
-        if self.deleted.as_ref() == Some(&key.object) {
+        if self.wanted.kept.is_some() || self.deleted.as_ref() == Some(&key.object) {
             return None;
         }
         if key.entry.is_none() {

@@ -7,14 +7,19 @@ use odgm_shard_client::copy::{CopyOptions, Feed, Fence, Loader, Reader, Takeover
 use odgm_shard_client::{
     ClientError, Consistency, GridClient, Identity, Lister, Lock, Page, Place, Selected,
 };
-use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::Code;
+use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_shard_server::cluster::capture::CapturedNames;
 use odgm_shard_server::cluster::program::MARKED_LOCKS;
+use odgm_shard_server::ntp::unix_ms;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Declaration;
 
 use super::problem::{At, Problem, Retry, Side};
+use super::subset::Subset;
 
 /// How long a copy waits for an unavailable partition before the problem is reported.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -23,10 +28,13 @@ const FEED_BYTES: usize = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct End {
-    side: Side,
+    pub(super) side: Side,
     pub(super) client: GridClient,
     pub(super) name: CollectionName,
     pub(super) identity: Identity,
+    pub(super) subset: Subset,
+    /// In a source whose deletes the target does not follow: the captures of the target.
+    pub(super) kept: Option<Kept>,
     /// The lock under which the target is written, if its cluster supports that.
     pub(super) fence: Option<Fence>,
     /// When the last successful check of the identity began. Held during a check.
@@ -35,16 +43,45 @@ pub(super) struct End {
     lineage: Mutex<Option<String>>,
 }
 
+/// The deadlines under `--keep-deleted`.
+#[derive(Debug, Clone)]
+pub(super) struct Kept(CapturedNames);
+
+impl Kept {
+    /// A key has no deadline, unless it is a sample of one of the target's series.
+    pub(super) fn deadline(&self, key: &ObjectKey) -> u64 {
+        let of_sample = |time| Some(unix_ms(time) + millis(self.0.retention(key)?));
+        series::time_of(key).and_then(of_sample).unwrap_or(0)
+    }
+}
+
 impl End {
     pub(super) async fn find(
         side: Side,
         client: &GridClient,
         name: &CollectionName,
+        subset: &Subset,
     ) -> Result<Self, Problem> {
         let checked = Instant::now().into();
         let identity = client.identity(name, None).await.at(side)?;
         let lineage = identity.lineage.clone().into();
-        Ok(End { side, client: client.clone(), name: name.clone(), identity, fence: None, checked, lineage })
+        Ok(End {
+            side,
+            client: client.clone(),
+            name: name.clone(),
+            identity,
+            subset: subset.clone(),
+            kept: None,
+            fence: None,
+            checked,
+            lineage,
+        })
+    }
+
+    pub(super) async fn keep_deleted_in(&mut self, target: &End) -> Result<(), Problem> {
+        self.kept =
+            Some(Kept(CapturedNames::new(&target.client.captures(&target.name).await.at(target.side)?)));
+        Ok(())
     }
 
     pub(super) fn partitions(&self) -> u32 {
@@ -108,7 +145,7 @@ impl End {
 
     pub(super) async fn feed(&self, partition: Partition, from: Place) -> Result<Feed, Problem> {
         let client = self.client.clone().with_buffer(FEED_BYTES / self.partitions().max(8) as usize);
-        Feed::open(&client, &self.name, partition, from).await.at(self.side)
+        Feed::matching(&client, &self.name, &self.subset.pattern(), partition, from).await.at(self.side)
     }
 
     /// Ends the writes of earlier mirrors. Returns the fence, or `None` if the cluster does not support that.
@@ -141,7 +178,7 @@ impl End {
     pub(super) fn keys(&self, partition: Partition, page: usize) -> Lister<'static> {
         self.client.list(Selected {
             collection: self.name.clone(),
-            pattern: "**".to_owned(),
+            pattern: self.subset.pattern(),
             partition: Some(partition),
             values: false,
             consistency: Consistency::Strongest,
@@ -156,7 +193,7 @@ impl End {
 
     pub(super) async fn loader(&self, fence: Option<Fence>) -> Result<Loader, Problem> {
         let mut options = options();
-        options.fence = fence;
+        (options.fence, options.per_key) = (fence, !self.subset.is_whole());
         Loader::new(&self.client, &self.name, options).await.at(self.side)
     }
 }

@@ -20,6 +20,7 @@ use super::prepare::{Plan, Prepared};
 use super::problem::{At, Problem, Retry, Side};
 use super::repair::Repairs;
 use super::status::{Position, now_unix_ms};
+use super::subset::visible;
 
 /// Number of objects of a partition that are repaired at the same time.
 const REPAIRS: usize = 8;
@@ -183,7 +184,8 @@ impl<'a> Track<'a> {
             return Ok(None);
         }
         let (source, last) = (&self.prepared.source, position.place(position.next - 1));
-        let change = source.client.change_at(&source.name, self.partition, &last).await.at(Side::Source)?;
+        let change =
+            visible(source.client.change_at(&source.name, self.partition, &last).await).at(Side::Source)?;
         Ok(change.and_then(|change| Some(change.found.timestamp?.time)))
     }
 
@@ -194,8 +196,12 @@ impl<'a> Track<'a> {
             return if view.revision + 1 < reached.next { Err(Break::SourceDiverged.into()) } else { Ok(()) };
         }
         let Prepared { source, target, .. } = self.prepared;
+        if source.kept.is_some() {
+            return Ok(());
+        }
         let present = Present::of_partition(source, target, self.partition, Reading::Keys);
-        let mut keys = Comparison::new(Wanted::open(source, self.partition, "**").await?, present);
+        let mut keys =
+            Comparison::new(Wanted::open(source, self.partition, &source.subset.pattern()).await?, present);
         let mut replica = NewReplica::default();
         replica.is_alone = source.identity.meta.shards.iter().all(|shard| shard.replicas.len() == 1);
         while keys.next_difference().await?.is_some_and(|(_, difference)| replica.note(difference)) {}
@@ -214,7 +220,7 @@ impl<'a> Track<'a> {
         drop(turn);
         let _turn = pools.copying.turn().await;
         let asked_unix_ms = now_unix_ms();
-        let wanted = Wanted::open(source, partition, "**").await?;
+        let wanted = Wanted::open(source, partition, &source.subset.pattern()).await?;
         // The keys of another collection of the same name must not replace those in the target unchecked.
         if let Some(reached) = self.position() {
             self.verify_view(&wanted, &reached).await?;
@@ -223,6 +229,13 @@ impl<'a> Track<'a> {
             store.store(status, source).await?;
         } else {
             source.check_identity().await?;
+        }
+        if !target.subset.is_whole() {
+            // Another mirror may have started since, whose objects the comparison would delete.
+            target
+                .subset
+                .check_overlap((&target.client, Side::Target), &self.plan.arguments.positions)
+                .await?;
         }
         let mut position = Position {
             next: wanted.revision + 1,
@@ -255,7 +268,7 @@ impl<'a> Track<'a> {
 
     /// Writes a batch of changes.
     async fn apply(&mut self, fed: Fed, position: &mut Position) -> Result<(), Problem> {
-        let (Fed { events, next, head, .. }, status) = (fed, self.plan.status);
+        let (Fed { mut events, next, head, .. }, status) = (fed, self.plan.status);
         let head = head.map(|(revision, age)| (revision, now_unix_ms().saturating_sub(millis(age))));
         let end = status.with(self.partition, |progress| {
             let end = head.map_or(position.next + progress.behind, |(revision, _)| revision + 1).max(next);
@@ -267,6 +280,10 @@ impl<'a> Track<'a> {
         if next != position.next {
             position.time =
                 last.filter(|last| last.revision + 1 == next).and_then(|last| Some(last.timestamp?.time));
+        }
+        if let Some(kept) = &self.prepared.source.kept {
+            events.retain(|event| !event.deleted);
+            events.iter_mut().for_each(|event| event.found.expires_unix_ms = kept.deadline(&event.key));
         }
         if !events.is_empty() {
             let _turn = self.pools.following.turn().await;

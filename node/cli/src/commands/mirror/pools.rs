@@ -44,7 +44,7 @@ impl Pool {
         target: &End,
         write: impl AsyncFnOnce(&mut Loader) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        if target.fence.is_none() {
+        if target.fence.is_none() && target.subset.is_whole() {
             // Once the cluster is upgraded, it would take these writes for those of a client.
             target.check_identity().await?;
         }

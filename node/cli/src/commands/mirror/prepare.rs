@@ -1,38 +1,28 @@
 //! The start of an attempt: checks that the target may be overwritten, creates what is missing, takes the lock,
 //! and decides whether the stored positions still apply.
 
-use std::time::Duration;
-
 use odgm_shard_client::copy::Takeover;
-use odgm_shard_client::{ClientError, GridClient, Identity, Lock};
+use odgm_shard_client::{GridClient, Identity, Lock};
 use odgm_shard_protocol::model::CollectionRole;
-use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::Code;
-use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
 use super::continuity::{self, Break};
+use super::creation::{create, description_of, exists, failed_to, for_records};
+use super::driver::{Driver, host, release};
 use super::end::End;
 use super::problem::{At, Problem, Retry, Side};
 use super::record::{Origin, Record, Slot, Store};
 use super::status::{Status, now_unix_ms};
+use super::subset::Subset;
 use crate::commands::arguments::{Common, Mirror};
-
-/// The settings that a new target takes from its source. Captures, quotas and the number of replicas belong to
-/// the source's cluster.
-const INHERITED: [&str; 6] = ["partitions", "partition_by", "replication", "events", "indexes", "tombstones"];
-/// Added to the wait for the lock, because an expiry may be late.
-const EXPIRY_DELAY: Duration = Duration::from_secs(2);
 
 /// What all attempts share.
 pub(super) struct Plan<'a> {
     pub(super) arguments: &'a Mirror,
     pub(super) status: &'a Status,
-    pub(super) stop: &'a CancellationToken,
+    pub(super) driver: &'a Driver,
+    pub(super) subset: Subset,
     /// See [`Origin::address`].
     address: String,
-    /// The value of the lock.
-    holder: String,
 }
 
 /// An attempt that may write.
@@ -54,15 +44,10 @@ struct Inspected {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(
-        source: &Common,
-        arguments: &'a Mirror,
-        status: &'a Status,
-        stop: &'a CancellationToken,
-    ) -> Self {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let address = format!("{} under {} from {}", source.connect.join(","), source.root, host.trim());
-        Plan { arguments, status, stop, address, holder: format!("{}:{}", host.trim(), std::process::id()) }
+    pub(super) fn new(source: &Common, arguments: &'a Mirror, driver: &'a Driver) -> Self {
+        let address = format!("{} under {} from {}", source.connect.join(","), source.root, host());
+        let subset = Subset::new(arguments.target_name(), arguments.objects.as_deref());
+        Plan { arguments, status: &driver.status, driver, subset, address }
     }
 
     /// `--overwrite` concerns only what the target holds at the start of the command.
@@ -79,7 +64,8 @@ pub(super) async fn prepare(
 ) -> Result<Option<(Prepared, Lock)>, Problem> {
     // A mistake is reported without waiting for the lock. Anything may change during the wait.
     inspect(source, target, plan).await?;
-    let Some(lock) = lock(target, plan).await? else { return Ok(None) };
+    let lock = plan.driver.lock((target, Side::Target), &plan.arguments.positions, &plan.subset.id()).await?;
+    let Some(lock) = lock else { return Ok(None) };
     let claimed = async { claim(inspect(source, target, plan).await?, &lock, plan).await };
     match claimed.await {
         Ok(prepared) => Ok(Some((prepared, lock))),
@@ -90,20 +76,19 @@ pub(super) async fn prepare(
     }
 }
 
-/// Releases the lock if the target replies soon. Otherwise the lock expires.
-pub(super) async fn release(lock: Lock) {
-    let _ = tokio::time::timeout(Duration::from_secs(1), lock.release()).await;
-}
-
 async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> Result<Inspected, Problem> {
     let (Mirror { collection, positions, .. }, name) = (plan.arguments, plan.arguments.target_name());
     let refuse = |message: String| Err(Side::Target.problem(Retry::Never, &message));
-    let mut source = End::find(Side::Source, source, collection).await?;
+    let mut source = End::find(Side::Source, source, collection, &plan.subset).await?;
+    let there = (client, Side::Target);
     // A target that is deleted later is not created again, because its owner may be about to do so.
-    if !plan.status.has_started() && !exists(client, name).await? {
-        create(client, name, &description_of(&source).await?, plan.status).await?;
+    if !plan.status.has_started() && !exists(there, name).await? {
+        create(there, name, &description_of(&source).await?, plan.status).await?;
     }
-    let target = End::find(Side::Target, client, name).await?;
+    let target = End::find(Side::Target, client, name, &plan.subset).await?;
+    if plan.arguments.keep_deleted {
+        source.keep_deleted_in(&target).await?;
+    }
     target.check_is_not(&source)?;
     if target.identity.role == CollectionRole::Promoted {
         return refuse(format!(
@@ -119,14 +104,14 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     }
     // The record is read second, because another mirror stores its record before its first key.
     let is_target_empty = target.is_empty().await?;
-    if !exists(client, positions).await? {
+    if !exists(there, positions).await? {
         if !is_target_empty && !plan.overwrites() {
             return Err(Break::NotAMirror.into());
         }
-        create(client, positions, &json!({"partitions": 1, "events": {"enabled": false}}), plan.status)
-            .await?;
+        create(there, positions, &for_records(), plan.status).await?;
     }
-    let (slot, stored) = Slot::read(client, positions, name).await?;
+    plan.subset.check_overlap(there, positions).await?;
+    let (slot, stored) = Slot::read(client, positions, plan.subset.key("")).await?;
     let record = match stored.filter(|_| !plan.overwrites()).transpose() {
         Ok(record) => record,
         Err(error) => {
@@ -145,27 +130,15 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         Err(cause) if plan.overwrites() || (is_target_empty && cause != Break::TargetPromoted) => None,
         Err(cause) => return Err(cause.into()),
     };
+    if !plan.arguments.keep_deleted && earlier.as_ref().is_some_and(|record| record.keeps_deleted) {
+        return refuse(
+            "the last mirror kept deleted objects. Add --keep-deleted, or delete them with --overwrite"
+                .to_owned(),
+        );
+    }
+    // The keys that were mirrored without --keep-deleted have to lose their deadlines.
+    let earlier = earlier.filter(|record| record.keeps_deleted == plan.arguments.keep_deleted);
     Ok(Inspected { source, target, is_target_empty, slot, earlier })
-}
-
-async fn lock(client: &GridClient, plan: &Plan<'_>) -> Result<Option<Lock>, Problem> {
-    let Mirror { positions, lock_ttl, once, .. } = plan.arguments;
-    let name = format!("{}.lock", plan.arguments.target_name());
-    let locks = client.collection(positions.as_str()).at(Side::Target)?;
-    let holder = locks.get(&name).await.at(Side::Target)?;
-    let holder = holder.map(|found| format!(" ({})", String::from_utf8_lossy(&found.value)));
-    let held =
-        format!("another mirror{} holds the lock {positions}/{name}", holder.as_deref().unwrap_or_default());
-    let locked = Side::Target.problem(if *once { Retry::Never } else { Retry::Always }, &held);
-    if holder.is_some() {
-        plan.status.wait_because(locked.failure.to_string());
-    }
-    // The wait outlasts a holder that died and a waiter that died.
-    let pending = locks.lock(&name, *lock_ttl).holder(plan.holder.clone()).wait(*lock_ttl * 2 + EXPIRY_DELAY);
-    match pending.unless(plan.stop.cancelled()).await {
-        Err(error) if error.code() == Some(Code::Locked) => Err(locked),
-        granted => granted.at(Side::Target),
-    }
 }
 
 /// Locks other writers out of the target.
@@ -173,7 +146,8 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
     let name = plan.arguments.target_name();
     if plan.arguments.standby && target.identity.role == CollectionRole::Open {
         let demoted = target.client.admin(&format!("collections/{name}"), Some("demote"), &[], None).await;
-        demoted.map_err(|error| failed_to(&format!("make collection {name} a standby"), error))?;
+        demoted
+            .map_err(|error| failed_to(Side::Target, &format!("make collection {name} a standby"), error))?;
         plan.status.note(format!("collection {name} is now a standby in the target cluster"));
     }
     target.fence =
@@ -190,7 +164,10 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
 async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
     let Inspected { source, mut target, is_target_empty, slot, earlier } = inspected;
     let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
-    take_over(&mut target, lock, overwrites, plan).await?;
+    // A fence belongs to a whole partition.
+    if plan.subset.is_whole() {
+        take_over(&mut target, lock, overwrites, plan).await?;
+    }
     let owns_target =
         overwrites && (plan.arguments.standby || target.identity.role == CollectionRole::Standby);
     let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);
@@ -212,6 +189,7 @@ async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Pre
         target_origin: target.identity.origin.clone(),
         target_promotions: target.identity.promotions,
         owns_target,
+        keeps_deleted: plan.arguments.keep_deleted,
         updated_unix_ms,
         lag_ms: synced_unix_ms.map(|synced| updated_unix_ms.saturating_sub(synced)),
         changes_behind,
@@ -232,50 +210,4 @@ fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
         lineage,
         address: plan.address.clone(),
     }
-}
-
-/// Returns the description for a new target. Without the permission `admin`, only `@meta` is known.
-async fn description_of(source: &End) -> Result<Value, Problem> {
-    let described = match source.client.admin(&format!("collections/{}", source.name), None, &[], None).await
-    {
-        Err(error) if error.code() == Some(Code::Forbidden) => {
-            let (mut meta, partition_by) = (json!(source.identity.meta), source.identity.meta.partitioner());
-            if !partition_by.is_default() {
-                meta["partition_by"] = json!(partition_by);
-            }
-            meta
-        }
-        described => described.at(Side::Source)?,
-    };
-    let inherited = INHERITED.into_iter().filter_map(|field| Some((field, described.get(field)?.clone())));
-    Ok(inherited.collect())
-}
-
-async fn exists(target: &GridClient, name: &CollectionName) -> Result<bool, Problem> {
-    match target.meta(name).await {
-        Err(error) if error.code() == Some(Code::NoCollection) => Ok(false),
-        meta => meta.map(|_| true).at(Side::Target),
-    }
-}
-
-async fn create(
-    target: &GridClient,
-    name: &CollectionName,
-    description: &Value,
-    status: &Status,
-) -> Result<(), Problem> {
-    let (path, body) = (format!("collections/{name}"), description.to_string());
-    match target.admin(&path, Some("create"), &[], Some(body.into())).await {
-        Ok(_) => status.note(format!("created collection {name} in the target cluster")),
-        Err(error) if error.code() == Some(Code::Exists) => {}
-        Err(error) => return Err(failed_to(&format!("create collection {name}"), error)),
-    }
-    Ok(())
-}
-
-fn failed_to(action: &str, mut error: ClientError) -> Problem {
-    if let ClientError::Refused(refused) = &mut error {
-        refused.message = format!("failed to {action}: {}", refused.message);
-    }
-    Side::Target.failed(error)
 }

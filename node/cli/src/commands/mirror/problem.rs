@@ -10,6 +10,9 @@ use crate::output::Failure;
 pub(super) enum Side {
     Source,
     Target,
+    /// The two clusters of a sync.
+    Local,
+    Site,
 }
 
 /// Whether to try again.
@@ -49,7 +52,7 @@ impl Side {
             }
             ClientError::Refused(refused) => {
                 let retry = match refused.code {
-                    Code::NoCollection if self == Side::Source => Retry::AfterStart,
+                    Code::NoCollection if self != Side::Target => Retry::AfterStart,
                     Code::NoCollection | Code::Compacted | Code::WrongPartition => Retry::Always,
                     Code::Conflict | Code::Internal => Retry::Always,
                     code if code.retry() => Retry::Always,
@@ -79,7 +82,20 @@ impl Side {
     }
 
     fn label(self, message: &str) -> String {
-        format!("{}: {message}", if self == Side::Source { "source" } else { "target" })
+        format!("{}: {message}", self.name())
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Side::Source => "source",
+            Side::Target => "target",
+            Side::Local => "local",
+            Side::Site => "site",
+        }
+    }
+
+    pub(super) fn command(self) -> &'static str {
+        if matches!(self, Side::Source | Side::Target) { "mirror" } else { "sync" }
     }
 }
 

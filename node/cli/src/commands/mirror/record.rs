@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use odgm_shard_client::{Consistency, GridClient, Put, PutCondition};
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -23,6 +23,8 @@ pub(super) struct Record {
     /// permission, which the other replicas of an `mst` or `eventual` target have not seen.
     #[serde(default)]
     pub(super) owns_target: bool,
+    #[serde(default)]
+    pub(super) keeps_deleted: bool,
     pub(super) updated_unix_ms: u64,
     /// The lag at the time of the update.
     pub(super) lag_ms: Option<u64>,
@@ -54,14 +56,12 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Returns the slot for a target collection with its content, which is an error if it is not a record.
+    /// Returns the slot with its content, which is an error if it is not a record.
     pub(super) async fn read(
         client: &GridClient,
         collection: &CollectionName,
-        target: &CollectionName,
+        key: ObjectKey,
     ) -> Result<(Slot, Option<serde_json::Result<Record>>), Problem> {
-        let object = ObjectId::parse(target.as_str()).expect("the name of a collection is a valid id");
-        let key = ObjectKey { object, entry: None };
         let found = client.find(collection, &key, Consistency::Strongest).await.at(Side::Target)?;
         let revision = found.as_ref().map_or(0, |found| found.revision);
         let slot = Slot { client: client.clone(), collection: collection.clone(), key, revision };

@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::status::{State, Status, Summary};
-use crate::commands::arguments::Mirror;
 use crate::commands::progress::{self, Unit, counted};
 use crate::output::{self, Format};
 
@@ -43,16 +42,16 @@ struct Printer {
 }
 
 impl Report {
-    pub(super) fn start(status: Arc<Status>, format: Format, arguments: &Mirror) -> Self {
+    pub(super) fn start(status: Arc<Status>, format: Format, once: bool, interval: Duration) -> Self {
         let style = match format {
-            Format::Json if arguments.once => Style::JsonOnStderr,
+            Format::Json if once => Style::JsonOnStderr,
             Format::Json => Style::Json,
             Format::Text if std::io::stderr().is_terminal() && !status_line().is_hidden() => Style::Terminal,
             Format::Text => Style::Lines,
         };
         let bar = if style == Style::Terminal { status_line() } else { ProgressBar::hidden() };
         let (shown, shown_at) = ((State::Connecting, None), Instant::now());
-        let mut printer = Printer { style, interval: arguments.interval, shown, shown_at, bar };
+        let mut printer = Printer { style, interval, shown, shown_at, bar };
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
@@ -136,10 +135,11 @@ fn text(summary: &Summary) -> String {
             format!("copying: {} of {}", HumanCount(summary.copied), counted(summary.to_copy, "key"))
         }
         State::Following => format!(
-            "following: {lag}, {} behind; {} and {} so far",
+            "following: {lag}, {} behind; {} and {} so far{}",
             counted(summary.changes_behind, "change"),
             counted(summary.puts, "put"),
-            counted(summary.deletes, "delete")
+            counted(summary.deletes, "delete"),
+            summary.conflicts.map(|count| format!(", {}", counted(count, "conflict"))).unwrap_or_default()
         ),
         State::Waiting => format!("waiting: {lag}; {}", summary.problem.as_deref().unwrap_or_default()),
     }

@@ -72,6 +72,9 @@ pub(super) struct Summary {
     pub(super) puts: u64,
     pub(super) deletes: u64,
     pub(super) compared: u64,
+    /// Only a sync has conflicts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) conflicts: Option<u64>,
     pub(super) problem: Option<String>,
 }
 
@@ -90,6 +93,7 @@ struct Inner {
     puts: u64,
     deletes: u64,
     compared: u64,
+    conflicts: Option<u64>,
     notes: Vec<String>,
 }
 
@@ -132,6 +136,10 @@ impl Status {
         inner.puts += (writes.len() - deletes) as u64;
         inner.deletes += deletes as u64;
         self.written.notify_one();
+    }
+
+    pub(super) fn count_conflicts(&self, count: u64) {
+        *self.lock().conflicts.get_or_insert(0) += count;
     }
 
     /// Records that a partition is copied. The progress of the copies is cleared with the last of them.
@@ -177,6 +185,7 @@ impl Status {
             puts: inner.puts,
             deletes: inner.deletes,
             compared: inner.compared,
+            conflicts: inner.conflicts,
             problem: problem.cloned(),
         }
     }

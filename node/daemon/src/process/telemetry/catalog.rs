@@ -10,6 +10,11 @@ pub const CATALOG: &[(&str, &str)] = &[
     ("odgm_batches_total", "Batches that were accepted. Their requests are also counted one by one"),
     ("odgm_samples_total", "Plain puts and deletes that were stored"),
     ("odgm_samples_refused_total", "Plain puts and deletes that were refused or lost, by code"),
+    (
+        "odgm_sync_lag_seconds",
+        "Time since a configured sync last found both sides equal, or since it started",
+    ),
+    ("odgm_sync_conflicts_total", "Changes that lost a conflict in a configured sync"),
     ("odgm_capture_stored_total", "Captured samples that were stored"),
     ("odgm_capture_dropped_total", "Captured samples that were not stored, by reason"),
     ("odgm_events_total", "Events that were published, or that had no subscriber"),

@@ -1,0 +1,136 @@
+//! The `sync` section of the configuration.
+
+use std::path::PathBuf;
+
+use odgm_shard_protocol::object::{CollectionName, ObjectId};
+use odgm_shard_protocol::protocol::Keys;
+use odgm_shard_protocol::quantity::Period;
+use odgm_transport::endpoint;
+use serde::{Deserialize, Serialize};
+
+/// The local collection that stores the agreed values and the conflicts of all syncs.
+pub const SYNC_STATE: &str = "odgm-sync";
+/// Leaves space in an id for the name of a collection and a suffix.
+const MAX_PREFIX_BYTES: usize = 128;
+
+/// One of the two clusters of a sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum SyncSide {
+    /// This cluster.
+    Local,
+    /// The other cluster.
+    #[default]
+    Site,
+}
+
+impl SyncSide {
+    /// Both sides, in the order of their values as `usize`.
+    pub const BOTH: [SyncSide; 2] = [SyncSide::Local, SyncSide::Site];
+
+    /// Returns the opposite side.
+    #[must_use]
+    pub fn other(self) -> Self {
+        Self::BOTH[1 - self as usize]
+    }
+}
+
+/// Objects that the node keeps equal with another cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SyncOptions {
+    /// The collection, which has the same name in both clusters.
+    pub collection: String,
+    /// The prefix of the ids.
+    pub objects: String,
+    /// The side that wins a conflict.
+    pub prefer: SyncSide,
+    /// The endpoints of the site.
+    #[serde(serialize_with = "super::secret::endpoints_without_secrets")]
+    pub connect: Vec<String>,
+    /// The `cluster.root` of the site.
+    pub root: String,
+    /// The user at the site.
+    pub user: Option<String>,
+    /// The file that contains the password.
+    pub password_file: Option<PathBuf>,
+    /// The CA certificate that verifies the site's nodes.
+    pub cacert: Option<PathBuf>,
+    /// The client certificate.
+    pub cert: Option<PathBuf>,
+    /// The private key of the client certificate.
+    pub key: Option<PathBuf>,
+    /// The timeout for connecting and for each request, within which a value must cross the link.
+    pub timeout: Period,
+}
+
+impl Default for SyncOptions {
+    fn default() -> Self {
+        SyncOptions {
+            collection: String::new(),
+            objects: String::new(),
+            prefer: SyncSide::Site,
+            connect: Vec::new(),
+            root: "odgm".into(),
+            user: None,
+            password_file: None,
+            cacert: None,
+            cert: None,
+            key: None,
+            timeout: Period::from_secs(10),
+        }
+    }
+}
+
+impl SyncOptions {
+    /// Returns the invalid keys with their problems, given the syncs that precede this one.
+    pub(super) fn problems(&self, earlier: &[SyncOptions]) -> impl Iterator<Item = (&'static str, String)> {
+        let overlaps = |other: &SyncOptions| {
+            other.collection == self.collection
+                && (other.objects.starts_with(&self.objects) || self.objects.starts_with(&other.objects))
+        };
+        let when = |is_wrong: bool, problem: &str| is_wrong.then(|| problem.to_owned());
+        let problems = [
+            (
+                "collection",
+                CollectionName::parse(&self.collection).err().map(|error| error.reason.to_owned()),
+            ),
+            ("collection", when(self.collection == SYNC_STATE, "stores the state of the syncs")),
+            ("objects", id_prefix(&self.objects).err()),
+            ("objects", when(earlier.iter().any(overlaps), "overlaps an earlier sync of the collection")),
+            ("connect", when(self.connect.is_empty(), "must name an endpoint of the site")),
+            (
+                "connect",
+                self.connect.iter().find_map(|text| endpoint::complete(text).err().map(str::to_owned)),
+            ),
+            ("root", Keys::new(&self.root).err().map(|refused| refused.message)),
+            (
+                "user",
+                when(
+                    self.user.is_some() != self.password_file.is_some(),
+                    "and password_file must be given together",
+                ),
+            ),
+            ("cert", when(self.cert.is_some() != self.key.is_some(), "and key must be given together")),
+            (
+                "timeout",
+                when(!(1..=3600).contains(&self.timeout.duration().as_secs()), "must be between 1s and 1h"),
+            ),
+        ];
+        problems.into_iter().filter_map(|(key, problem)| Some((key, problem?)))
+    }
+}
+
+/// Parses the prefix that selects the objects of a sync or a mirror.
+///
+/// # Errors
+/// States the violated rule.
+pub fn id_prefix(text: &str) -> Result<String, String> {
+    if !(1..=MAX_PREFIX_BYTES).contains(&text.len()) {
+        return Err(format!("must be a prefix of ids with 1 to {MAX_PREFIX_BYTES} bytes"));
+    }
+    ObjectId::parse(text)
+        .map(|id| id.to_string())
+        .map_err(|error| format!("a prefix of ids {}", error.reason))
+}
