@@ -102,6 +102,20 @@ def test_objects_are_paged_and_filtered(page: Page, nodes: list[Node], grid: odg
         expect(page.get_by_text(result, exact=True)).to_be_visible()
 
 
+def test_a_series_is_drawn(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    series = grid.create_collection("levels", partitions=1, capture={"keys": "tank/*", "series": "1d"})
+    now = int(time.time())
+    series.put_many({f"t1/{(now - 600 * age) << 32:016x}": {"level": age, MARKUP: -age} for age in range(101)})
+    page.goto(f"{nodes[0].url}/#/browse?collection=levels")
+    page.get_by_role("link", name="tank/t1").click()
+    expect(page.locator(".legend li")).to_have_text(["mean 50", "min 0", "max 100"])
+    expect(page.get_by_role("img", name="/level over time")).to_be_visible()
+    page.get_by_label("Number").select_option(index=1)
+    page.get_by_label("Last").select_option("hour")
+    expect(page.locator(".legend li")).to_have_text(["mean -2.5", "min -5", "max 0"])
+    grid.delete_collection("levels")
+
+
 def test_an_edit_keeps_the_rest_and_overwrites_nothing_unseen(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
     things = grid.collection("default")
     things.put("edited", {"serial": 12345678901234567891}, ttl=3600, attachment=b"\x00\xff")

@@ -33,6 +33,24 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield node
 
 
+@pytest.fixture(scope="session")
+def robot(tmp_path_factory: pytest.TempPathFactory, node: Node) -> Iterator[Node]:
+    """A second cluster, whose context `site` is `node`."""
+    robot = Node(tmp_path_factory.mktemp("robot"))
+    robot.config["http"]["data"] = True
+    with robot:
+        robot.set_site(node.endpoint)
+        until(robot.is_ready)
+        yield robot
+
+
+@pytest.fixture
+def onboard(robot: Node, name: str) -> Iterator[odgm.Grid]:
+    with odgm.connect(robot.endpoint, timeout=30) as grid:
+        yield grid
+        grid.delete_collection(name, missing_ok=True)
+
+
 @pytest.fixture
 def grid(node: Node) -> Iterator[odgm.Grid]:
     with odgm.connect(node.endpoint, timeout=30) as grid:

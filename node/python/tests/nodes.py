@@ -49,6 +49,7 @@ def release_ports() -> None:
 def python(endpoint: str, *arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     """Runs a Python program that finds the package and the node."""
     environment = os.environ | {
+        "ODGM": str(PROGRAM),
         "ODGM_CONNECT": endpoint,
         "PYTHONPATH": str(PACKAGE / "src"),
     }
@@ -117,6 +118,34 @@ class Node:
         finally:
             self._process.send_signal(signal.SIGCONT)
 
+    def command(self, *arguments: str) -> "subprocess.Popen[str]":
+        """Starts the command line against this node, with the contexts in its directory."""
+        return subprocess.Popen(
+            [PROGRAM, "--connect", self.endpoint, "-o", "json", *arguments],
+            env=os.environ | {"ODGM_CONTEXTS": str(self.directory / "contexts.yaml")},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    def run(self, *arguments: str, code: int = 0) -> Any:
+        """Returns the JSON output of a command, or all text of one that is expected to fail."""
+        with self.command(*arguments) as process:
+            try:
+                output, errors = process.communicate(timeout=DEADLINE)
+            finally:
+                process.kill()
+        assert process.returncode == code, errors
+        return output + errors if code else json.loads(output)
+
+    def set_site(self, endpoint: str, **login: str) -> None:
+        contexts = {"contexts": {"site": {"connect": [endpoint], **login}}}
+        (self.directory / "contexts.yaml").write_text(json.dumps(contexts))
+
+    def http(self, path: str) -> str:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path) as response:
+            return str(response.read().decode())
+
     def is_ready(self) -> bool:
         assert self._process.poll() is None, (self.directory / "log").read_text()
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -161,8 +190,8 @@ class Proxy:
         self._lock = threading.Lock()
         self._is_cut = False
         self.withholds_replies = False
-        self.reply_bytes = 0
-        self.reply_bytes_per_second = math.inf
+        self.request_bytes = self.reply_bytes = 0
+        self.request_bytes_per_second = self.reply_bytes_per_second = math.inf
         self.lose_reply_with: bytes | None = None
         """Closes the connection once, instead of forwarding data from the node that contains these bytes."""
         threading.Thread(target=self._accept, daemon=True).start()
@@ -220,5 +249,8 @@ class Proxy:
                 if is_reply:
                     self.reply_bytes += len(data)
                     time.sleep(len(data) / self.reply_bytes_per_second)
+                else:
+                    self.request_bytes += len(data)
+                    time.sleep(len(data) / self.request_bytes_per_second)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)

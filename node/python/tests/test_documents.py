@@ -33,11 +33,13 @@ def test_the_manual_runs_and_prints_what_its_comments_say(node: Node) -> None:
 
 
 def test_the_fleet_delivers_every_order(node: Node) -> None:
-    assert output(node, REPOSITORY / "examples/fleet/fleet.py").splitlines()[-4:] == [
+    assert output(node, REPOSITORY / "examples/fleet/fleet.py").splitlines()[-6:] == [
         "orders left: 0",
         "pallets delivered by idle robots: 21",
         "robots in the cache: r1, r2, r3",
         "captured: depot/r1/battery, depot/r2/battery, depot/r3/battery",
+        "r3 is back, and its zone is north",
+        "the site sees that r3 is charging",
     ]
 
 
