@@ -6,7 +6,7 @@ import { empty, failure, field, fill, h, table } from "./dom.js";
 import { counted, isJson, preview, timestamp } from "./format.js";
 
 /** The ranges to choose from, in seconds. */
-const RANGES = { "10 minutes": 600, hour: 3600, day: 86400, week: 604800, "30 days": 2592000 };
+const RANGES = { "10 minutes": 600, hour: 3600, day: 86400, week: 604800, "30 days": 2592000, year: 31536000 };
 const [POINTS, SHOWN_SAMPLES, MAX_DEPTH, MAX_FIELDS] = [300, 10, 4, 100];
 /** A line is interrupted where samples are this many times further apart than usual. */
 const GAP = 3;
@@ -48,7 +48,11 @@ function draw(records, title) {
   const distances = points.map(({ time }, at) => time - (points[at - 1]?.time ?? -Infinity));
   const usual = distances.slice(1).sort((one, other) => one - other)[(points.length - 2) >> 1] ?? 0;
   const scale = (value, from, to) => (from === to ? 50 : (100 * (value - from)) / (to - from)).toFixed(2);
-  const format = (number) => number.toLocaleString("en-US", { maximumSignificantDigits: 5 });
+  // The labels need more digits the closer they are.
+  const size = Math.max(Math.abs(low), Math.abs(high));
+  const maximumSignificantDigits = low === high ? 7 : Math.min(3 + Math.ceil(Math.log10(size / (high - low) || 1)), 15);
+  const notation = size >= 1e15 ? "scientific" : size >= 1e6 ? "compact" : "standard";
+  const format = (number) => number.toLocaleString("en-US", { maximumSignificantDigits, notation });
   const line = (name, tone, figure) => {
     const segment = (point, at) =>
       `${distances[at] > GAP * usual ? "M" : "L"}${scale(point.time, first, last)} ${scale(point[name], high, low)}h0`;
@@ -62,7 +66,7 @@ function draw(records, title) {
 
 /** @type {(context: Context, key: string) => HTMLElement[]} */
 export function series(context, key) {
-  const [place, number] = [h("div"), h("select", { onchange: () => show() })];
+  const [place, number] = [h("div", { class: "series" }), h("select", { onchange: () => show() })];
   const range = h("select", { onchange: () => show() }, Object.keys(RANGES).map((name) => h("option", {}, name)));
   range.value = "day";
   let latest = 0;
@@ -75,7 +79,7 @@ export function series(context, key) {
     number.value = of;
     const rows = samples.map((sample) => [timestamp(sample.time), h("code", { class: "preview" }, preview(sample))]);
     const records = fields.length ? await read(context, key, seconds, POINTS, of) : [];
-    return [draw(records, of || "The value"), table("Samples", ["Time", "Sample"], rows)];
+    return [draw(records, of || "The value"), table("Samples", ["Time", "Last sample of each tenth of the range"], rows)];
   };
   const show = async () => {
     const turn = ++latest;

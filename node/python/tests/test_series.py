@@ -93,6 +93,28 @@ def test_mirrored_samples_keep_their_time_and_get_the_retention_of_the_site(
         assert {it.expires and round((it.expires.timestamp() - HOUR) / 3600) for it in side.list("*/*")} == {24 * days}
 
 
+def test_a_repartition_keeps_every_sample_with_a_timestamp_or_a_new_value(node: Node, grid: odgm.Grid, name: str) -> None:
+    series = grid.create_collection(name, partitions=1, capture={"keys": f"{name}/*", "series": "1d"})
+    sent = 0
+
+    def send(count: int) -> None:
+        nonlocal sent
+        for second in range(sent, sent := sent + count):
+            publish(grid, f"{name}/stamped", 1, HOUR + second)
+            publish(grid, f"{name}/plain", second)
+            time.sleep(0.01)
+
+    send(50)
+    with node.command("collection", "repartition", name, "2") as process:
+        while process.poll() is None:
+            send(1)
+    assert process.returncode == 0
+    send(20)
+    until(lambda: series.count("stamped/*") == sent == len({item.value for item in series.list("plain/*")}))
+    summary = {"count": sent, "min": 1, "max": 1, "mean": 1}
+    assert get(grid, f"{name}/stamped?_time=[..];step=36500d;of=") == [(-HOUR, summary)]
+
+
 def test_a_new_leader_stores_the_samples_of_the_election_once(tmp_path: Path) -> None:
     series = {"name": "s", "partitions": 1, "capture": [{"keys": "s/*", "series": "1h"}]}
     with running(prepare_cluster(tmp_path, series)) as nodes:

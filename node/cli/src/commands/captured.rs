@@ -32,6 +32,13 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
     let mut resolver = Resolver { client, last: None };
     for key in keys {
         resolver.key(key).await?;
+        if key.key.entry.is_none()
+            && resolver.last.as_ref().is_some_and(|(_, names)| names.retention(&key.key).is_some())
+        {
+            return Err(Failure::Usage(format!(
+                "{key} is a series: read it with `odgm history`, and add samples with zenoh puts"
+            )));
+        }
     }
     for pattern in patterns {
         if deletes {

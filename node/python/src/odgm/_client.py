@@ -38,7 +38,7 @@ class Client:
         self._partitions: dict[str, int] = {}
         self._fetched: dict[str, float] = {}
         self._captures: dict[str, list[Capture]] = {}
-        self._separators: dict[str, str | None] = {}
+        self.separators: dict[str, str | None] = {}
         self._rid_window = 60.0
 
     @property
@@ -57,7 +57,7 @@ class Client:
 
     def partition_of(self, collection: str, object_id: str, partitions: int) -> int:
         """The metadata of the collection must have been fetched."""
-        separator = self._separators[collection]
+        separator = self.separators[collection]
         return zlib.crc32((object_id.partition(separator)[0] if separator else object_id).encode()) % partitions
 
     def partitions_of(self, collection: str, pattern: str, partitions: int) -> list[int]:
@@ -91,7 +91,7 @@ class Client:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
         self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
         self._captures[collection] = [Capture(capture) for capture in meta.get("capture", ())]
-        self._separators[collection] = meta.get("partition_by")
+        self.separators[collection] = meta.get("partition_by")
         self._fetched[collection] = time.monotonic()
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions

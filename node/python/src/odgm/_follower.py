@@ -223,6 +223,8 @@ class Follower:
         if track.phase is Phase.UNPLACED and not self._has_from_now:
             parameters = {"limit": 1}
         plane = "" if track.phase is Phase.LISTING else "@ev"
+        if not plane:
+            parameters["partition_by"] = self._client.separators[self._collection]
         key = self._client.key(plane, self._collection, track.partition, self._pattern)
         return self._client.start(
             key, Request(parameters | {"end": True}), self._client.timeout

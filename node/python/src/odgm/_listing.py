@@ -73,6 +73,7 @@ class Listing:
         self._parameters = _parameters(selection)
         # A cached number would omit partitions if the collection was repartitioned.
         self._count = client.fetch_partitions(collection)
+        self._parameters["partition_by"] = client.separators[collection]
         self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
 
     def items(

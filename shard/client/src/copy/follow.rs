@@ -21,6 +21,7 @@ pub struct Follower {
     collection: CollectionName,
     partition: Partition,
     pattern: String,
+    keys_only: bool,
     pace: Pace,
     /// The average size of the changes in the last page that had any.
     change_bytes: usize,
@@ -50,6 +51,7 @@ impl Follower {
             collection,
             partition,
             pattern: "**".to_owned(),
+            keys_only: false,
             pace: Pace::up_to(MAX_CHANGES),
             change_bytes: 1,
         }
@@ -59,6 +61,12 @@ impl Follower {
     #[must_use]
     pub fn matching(self, pattern: &str) -> Self {
         Follower { pattern: pattern.to_owned(), ..self }
+    }
+
+    /// Returns the changes with empty payloads.
+    #[must_use]
+    pub fn keys_only(self) -> Self {
+        Follower { keys_only: true, ..self }
     }
 
     /// Returns the page that starts at a position. It is empty if there is no change yet. Cancel-safe.
@@ -72,6 +80,7 @@ impl Follower {
         let (first, count) = (from.next.to_string(), limit.to_string());
         let mut parameters = vec![("from", first.as_str()), ("limit", count.as_str())];
         parameters.extend(from.incarnation.as_deref().map(|incarnation| ("incarnation", incarnation)));
+        parameters.extend(self.keys_only.then_some(("keys", "1")));
         let started = Instant::now();
         let replayed = self.client.replay(&self.collection, self.partition, &self.pattern, &parameters).await;
         let (events, end) = replayed.inspect_err(|error| {

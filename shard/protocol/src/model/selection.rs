@@ -87,6 +87,7 @@ pub struct Selection {
     ids: NameRange,
     entries: NameRange,
     thinning: Option<Box<Thinning>>,
+    has_payloads: bool,
 }
 
 /// The ids or entry names from `start` up to but excluding `stop`, compared bytewise.
@@ -129,7 +130,13 @@ impl Selection {
     pub fn new<'a>(patterns: impl IntoIterator<Item = Vec<&'a str>>) -> Self {
         let parse = |pattern: Vec<&str>| pattern.into_iter().map(Chunk::parse).collect::<Vec<_>>();
         let patterns = patterns.into_iter().map(parse).filter(|pattern| may_match(pattern)).collect();
-        Selection { patterns, ids: NameRange::default(), entries: NameRange::default(), thinning: None }
+        Selection {
+            patterns,
+            ids: NameRange::default(),
+            entries: NameRange::default(),
+            thinning: None,
+            has_payloads: true,
+        }
     }
 
     /// Narrows the selection to a range of entries if it names one object, and otherwise to a range of ids.
@@ -146,6 +153,17 @@ impl Selection {
     #[must_use]
     pub fn thinned(self, thinning: Option<Thinning>) -> Self {
         Selection { thinning: thinning.map(Box::new), ..self }
+    }
+
+    /// Asks a replay for changes with empty payloads.
+    #[must_use]
+    pub fn without_payloads(self) -> Self {
+        Selection { has_payloads: false, ..self }
+    }
+
+    /// Returns whether a replay includes the payloads.
+    pub fn has_payloads(&self) -> bool {
+        self.has_payloads
     }
 
     /// Returns how a list thins out the samples.

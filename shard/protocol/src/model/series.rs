@@ -31,8 +31,9 @@ impl Thinning {
     /// Returns the interval that contains a time, in NTP64.
     pub fn interval(&self, time: u64) -> Range<u64> {
         let step_ms = self.step.as_millis().max(1);
-        let start_ms = ((u128::from(time) * 1000) >> 32) / step_ms * step_ms;
-        let ntp64 = |ms: u128| u64::try_from((ms << 32).div_ceil(1000)).unwrap_or(u64::MAX);
+        // zenoh rounds down when it converts a time to NTP64, so the bounds do too.
+        let start_ms = ((u128::from(time) * 1000 + 999) >> 32) / step_ms * step_ms;
+        let ntp64 = |ms: u128| u64::try_from((ms << 32) / 1000).unwrap_or(u64::MAX);
         ntp64(start_ms)..ntp64(start_ms + step_ms)
     }
 }
@@ -52,6 +53,8 @@ mod tests {
                 assert_eq!(thinning.interval(interval.end).start, interval.end);
             }
         }
+        let tenth = (1 << 32) / 10;
+        assert_eq!(Thinning { step: Duration::from_millis(100), of: None }.interval(tenth).start, tenth);
         assert_eq!(Thinning { step: Duration::MAX, of: None }.interval(7), 0..u64::MAX);
     }
 }

@@ -120,15 +120,14 @@ pub fn read(
         return Err(Refusal::parameter("cursor and incarnation need a concrete partition"));
     }
     if partition_by != keys.partitioner().to_string() {
+        // An earlier client would take WRONG_PARTITION for a repartition, and retry without end.
+        let is_misdirected = matches!(&query, DataQuery::Wildcard(selection) if names_partition && keys.check_owner(selection, shard).is_err());
         // A mirror of an earlier version would compare the view with the wrong partition of its target.
-        if parameters.view.is_some() || !partition_by.is_empty() {
+        if is_misdirected || parameters.view.is_some() || !partition_by.is_empty() {
             return Err(Refusal::parameter(format!(
                 "the collection has partition_by \"{}\", which this list must repeat; upgrade the client",
                 keys.partitioner()
             )));
-        }
-        if let (DataQuery::Wildcard(selection), true) = (&query, names_partition) {
-            keys.check_owner(selection, shard)?;
         }
     }
     if plane == Plane::Near {
@@ -202,7 +201,7 @@ fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery,
 /// # Errors
 /// Returns a refusal that states what is allowed.
 pub fn thinning(parameters: &str) -> Result<Option<Thinning>, Refusal> {
-    let own = parameters.split(';').filter(|pair| pair.starts_with("step=") || pair.starts_with("of="));
+    let own = parameters.split(';').filter(|pair| matches!(pair.split('=').next(), Some("step" | "of")));
     parse_thinning(&mut ParameterParser::new(&Vec::from_iter(own).join(";"))?)
 }
 
@@ -324,6 +323,7 @@ pub fn replay(
     let end = parser.flag("end")?;
     let timeout = parser.timeout()?;
     let incarnation = parser.parsed("incarnation", "32 hex digits", hex_16)?;
+    let keys_only = parser.flag("keys")?;
     parser.finish("a replay")?;
     let needs_partition = from.is_some() || incarnation.is_some();
     if needs_partition && !keys.names_partition(Plane::Event, key, shard) {
@@ -333,9 +333,10 @@ pub fn replay(
         DataQuery::Concrete(key) => Selection::key(&key),
         DataQuery::Wildcard(selection) => selection,
     };
-    if keys.names_partition(Plane::Event, key, shard) {
+    if incarnation.is_none() && keys.names_partition(Plane::Event, key, shard) {
         keys.check_owner(&selection, shard)?;
     }
+    let selection = if keys_only { selection.without_payloads() } else { selection };
     Ok(Some(ReplayRequest { selection, from, from_now, limit, packed, end, timeout, incarnation }))
 }
 

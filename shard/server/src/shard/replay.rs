@@ -11,7 +11,7 @@ use super::handler::RequestHandler;
 use super::read_ahead::{self, ReadAhead};
 use super::refusal;
 use crate::runtime::Runtime;
-use crate::state::{Change, ObjectView};
+use crate::state::{Change, ChangeKind, ObjectView};
 
 /// Number of revisions between deadline checks.
 const CHECK_REVISIONS: u64 = 32;
@@ -65,7 +65,14 @@ impl<R: Runtime> RequestHandler<R> {
                 format!("revision {} is ahead of the partition, which is at {}", from - 1, history.last);
             return Err(self.compacted(message, history.oldest));
         }
-        let changes = view.changes(from, history.last, Direction::Forward);
+        let changes = view.changes(from, history.last, Direction::Forward).map(|mut change| {
+            if let Ok(Change { kind: ChangeKind::Put(value), .. }) = &mut change
+                && !replay.selection.has_payloads()
+            {
+                value.payload.clear();
+            }
+            change
+        });
         let mut end = End::new(self.encoder.shard(), self.encoder.incarnation(), history.last, 0, None);
         end.deleting = Some(view.has_deletions());
         if replay.packed {

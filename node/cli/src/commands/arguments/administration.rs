@@ -38,7 +38,7 @@ pub enum Collection {
         #[arg(long, value_name = "KEYS")]
         capture: Vec<String>,
         /// Keep every captured sample for this long, such as 30d.
-        #[arg(long, value_name = "DURATION", requires = "capture", conflicts_with = "file")]
+        #[arg(long, value_name = "DURATION", requires = "capture", conflicts_with_all = ["file", "index"])]
         series: Option<odgm_shard_protocol::quantity::Period>,
         /// Index a JSON field of the values, such as battery=/battery. May be repeated.
         #[arg(long, value_name = "NAME=/POINTER", value_parser = index)]

@@ -23,6 +23,8 @@ const EARLY: Duration = Duration::from_secs(5);
 const MAX_EARLY: usize = 1 << 16;
 /// Maximum number of keys whose `every` interval is tracked. The samples of further keys are not delayed.
 const MAX_KEYS: usize = 1 << 18;
+/// Number of the oldest samples of a key among which that of an entry is searched.
+const SEARCHED_SAMPLES: usize = 256;
 /// With `every`, only the newest sample is held, so a change that commits this soon after its arrival may be
 /// that of an older sample.
 const COMMIT_DELAY_MS: u64 = 1000;
@@ -65,7 +67,9 @@ struct KeyState {
     early: VecDeque<u64>,
     /// The fingerprints of the samples that commands superseded. Their changes follow if the clock misled.
     superseded: VecDeque<u64>,
-    /// When both lists are forgotten.
+    /// The times of the last entries of a series that matched a sample. A repartition can copy an entry twice.
+    matched: VecDeque<u64>,
+    /// When these lists are forgotten.
     early_until: Duration,
     /// The last sample that was held although it equals an early change.
     doubted: Number,
@@ -113,6 +117,7 @@ impl KeyState {
         if now > self.early_until {
             self.early.clear();
             self.superseded.clear();
+            self.matched.clear();
         }
     }
 
@@ -120,6 +125,7 @@ impl KeyState {
         !self.held.is_empty()
             || !self.early.is_empty()
             || !self.superseded.is_empty()
+            || !self.matched.is_empty()
             || self.quiet_until > now
             || self.newest > first_wildcard
     }
@@ -292,6 +298,40 @@ impl Backlog {
         if !state.is_needed(now, first_wildcard) {
             self.keys.remove(&change.key);
         }
+    }
+
+    /// Releases the sample of a series that became the entry with this time. Without a timestamp, that is the nearest
+    /// one within `tolerance` that has the same value. Returns whether there is one.
+    pub(super) fn confirm_entry(
+        &mut self,
+        change: &AppliedChange,
+        time: u64,
+        tolerance: u64,
+        now: Duration,
+    ) -> bool {
+        let Some(state) = self.keys.get_mut(&change.key) else { return false };
+        if state.matched.contains(&time) {
+            return true;
+        }
+        let mut nearest = None;
+        for &number in state.held.iter().take(SEARCHED_SAMPLES) {
+            let Some(sample) = self.samples.get(number) else { continue };
+            let distance = sample.time.map_or(u64::MAX, |own| own.abs_diff(time));
+            if distance == 0 || (distance <= tolerance && Some(sample.fingerprint) == change.fingerprint) {
+                nearest = nearest.into_iter().chain([(distance, number)]).min();
+            }
+            if distance == 0 {
+                break;
+            }
+        }
+        let Some((distance, number)) = nearest else { return false };
+        if distance > 0 {
+            state.matched.push_front(time);
+            state.matched.truncate(SEARCHED_SAMPLES);
+            state.early_until = now + EARLY;
+        }
+        self.settle(number, now);
+        true
     }
 
     /// Like [`Backlog::confirm`], for a stored value, whose change may have been seen already.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 use std::time::Duration;
 
+use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
@@ -27,6 +28,8 @@ use crate::state::{Change, ChangeKind, Mode};
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
 /// About a millisecond, in NTP64.
 const CLOCK_TICK: u64 = 1 << 22;
+/// How far the times at which two replicas receive a sample are expected to differ.
+const CLOCK_SKEW: Duration = Duration::from_secs(1);
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
@@ -220,6 +223,8 @@ impl CaptureInbox {
             // Samples that arrive within one tick of the clock need different names.
             let is_same_tick = (now..now.saturating_add(CLOCK_TICK)).contains(&received.stamped);
             received.stamped = if is_same_tick { received.stamped + 1 } else { now };
+            // A sample with a timestamp is recognized by it, and never by an equal value.
+            sample.fingerprint ^= time.unwrap_or(0);
             let time = time.unwrap_or(received.stamped);
             (sample.time, sample.ttl) = (Some(time), remaining(retention, time, now));
             if sample.ttl.is_none() {
@@ -322,11 +327,8 @@ impl CaptureInbox {
         // Changes from before the capture began, such as those of a replayed log, belong to no sample of this replica.
         // Only the wall clock can tell them apart until it has caught up. A clock that is ahead makes new changes look
         // old, so a follower takes all for the keys whose samples it holds.
-        let since = if replay.has_caught_up {
-            0
-        } else {
-            wall.saturating_sub(ntp64(now.saturating_sub(received.began)))
-        };
+        let began = wall.saturating_sub(ntp64(now.saturating_sub(received.began)));
+        let since = if replay.has_caught_up { 0 } else { began };
         let has_followed = is_marked && (role == Role::Following || received.has_followed);
         let is_held = |key| received.backlog.delays(&[held_key(key)], Number::MAX);
         let recent = changes
@@ -347,16 +349,22 @@ impl CaptureInbox {
         for change in recent {
             let value = if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None };
             let fingerprint = (change.is_captured || !is_marked).then(|| fingerprint(value));
-            received.backlog.confirm(
-                AppliedChange {
-                    key: held_key(&change.key),
-                    is_captured: change.is_captured,
-                    is_delete: value.is_none(),
-                    fingerprint,
-                    time: change.time,
-                },
-                now,
-            );
+            let applied = AppliedChange {
+                key: held_key(&change.key),
+                is_captured: change.is_captured,
+                is_delete: value.is_none(),
+                fingerprint,
+                time: change.time,
+            };
+            if is_series {
+                let Some(time) = series::time_of(&change.key) else { continue };
+                // Unmarked changes include the copies of old entries, in any order, so only their times can match them.
+                let tolerance = if is_marked || time < began { 0 } else { ntp64(CLOCK_SKEW) };
+                if received.backlog.confirm_entry(&applied, time, tolerance, now) || !is_marked {
+                    continue;
+                }
+            }
+            received.backlog.confirm(applied, now);
         }
         received.committed =
             changes.iter().map(|change| (change.time, now)).fold(received.committed, Ord::max);

@@ -58,3 +58,21 @@ fn the_change_of_a_wildcard_keeps_later_samples_although_the_clock_is_behind() {
 fn a_change_that_a_repartition_copies_is_not_taken_for_that_of_an_earlier_wildcard() {
     assert!(!survives_delete(false));
 }
+
+#[test]
+fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let (key, mut backlog) = (capture.stored_key("fleet/door").unwrap(), Backlog::default());
+    for time in [10, 20, 30] {
+        backlog.add(HeldSample {
+            time: Some(time),
+            ..HeldSample::new(&capture, key.clone(), Some(value("shut")), ARRIVAL)
+        });
+    }
+    let fingerprint = Some(fingerprint(Some(&value("shut"))));
+    let change = AppliedChange { key, fingerprint, is_captured: false, is_delete: false, time: 22 };
+    for _ in 0..2 {
+        assert!(backlog.confirm_entry(&change, 21, 100, ARRIVAL.uptime));
+    }
+    assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, sample)| sample.time)), [10, 30]);
+}
