@@ -67,6 +67,10 @@ def test_an_expired_copy_does_not_delete_a_renewed_object(
     sync(robot, things.name)
     assert contents(things) == contents(local) == {"r7": 1, "r7/arm": 2}
     assert (item := things.get("r7")) and item.expires and item.expires.timestamp() > time.time() + 3000
+    things.delete("r7")
+    local.merge("r7", {"seen": 1})
+    sync(robot, things.name)
+    assert contents(things) == contents(local) == {}
 
 
 def test_a_refused_key_does_not_stop_the_others(robot: Node, onboard: odgm.Grid, grid: odgm.Grid, name: str) -> None:
@@ -78,6 +82,22 @@ def test_a_refused_key_does_not_stop_the_others(robot: Node, onboard: odgm.Grid,
     sync(robot, name)
     assert contents(site) == contents(local)
     assert "overlap" in robot.run("sync", name, "--with", "site", "--objects", "r", code=1)
+
+
+def test_large_and_busy_values_on_a_slow_link_do_not_stop_the_others(
+    tmp_path: Path, proxy: Proxy, things: odgm.Collection
+) -> None:
+    proxy.request_bytes_per_second = proxy.reply_bytes_per_second = 100_000
+    things.put("r7-a-large", bytes(150_000))
+    with running([robot := Node(tmp_path)]), odgm.connect(robot.endpoint) as onboard, contextlib.ExitStack() as stack:
+        local = onboard.create_collection(things.name)
+        robot.set_site(proxy.endpoint)
+        command = robot.command("sync", things.name, "--with", "site", "--objects", "r7", "--timeout", "1s")
+        stack.callback(stack.enter_context(command).kill)
+        until(lambda: local.get("r7-a-large"))
+        until(lambda: things.put("r7-busy", os.urandom(10_000)).version > 100)
+        things.put("r7-stop", 1)
+        until(lambda: things.put("r7-busy", os.urandom(10_000)) and local.get("r7-stop"))
 
 
 def test_a_collection_without_conditions_is_refused(robot: Node, grid: odgm.Grid, name: str) -> None:

@@ -97,7 +97,7 @@ impl NodeConfig {
         self.check_collections(&mut faults);
         self.check_captures(&mut faults);
         for (n, sync) in self.sync.iter().enumerate() {
-            sync.problems(&self.sync[..n])
+            sync.problems(&self.sync[..n], &self.collections)
                 .for_each(|(key, problem)| faults.add(&format!("sync.{n}.{key}"), problem));
         }
         faults.0.extend(self.access.iter().flat_map(|access| access.check(self)));
@@ -215,6 +215,7 @@ impl NodeConfig {
         [self.open_password(), self.tls_link(), self.unused_mutual_tls(), self.unused_rules()]
             .into_iter()
             .flatten()
+            .chain(self.sync.iter().filter_map(|sync| sync.warning()))
             .collect()
     }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use odgm_shard_protocol::object::{CollectionName, ObjectId};
 use odgm_shard_protocol::protocol::Keys;
 use odgm_shard_protocol::quantity::Period;
+use odgm_shard_server::cluster::{CollectionSpec, Replication};
 use odgm_transport::endpoint;
 use serde::{Deserialize, Serialize};
 
@@ -84,14 +85,28 @@ impl Default for SyncOptions {
 }
 
 impl SyncOptions {
+    /// Describes a missing file. The node starts without it, because its own clients do not need the site.
+    pub(super) fn warning(&self) -> Option<String> {
+        let mut files = [&self.password_file, &self.cacert, &self.cert, &self.key].into_iter().flatten();
+        let missing = files.find(|file| !file.exists())?;
+        Some(format!("the sync of {} cannot connect: {} does not exist", self.collection, missing.display()))
+    }
+
     /// Returns the invalid keys with their problems, given the syncs that precede this one.
-    pub(super) fn problems(&self, earlier: &[SyncOptions]) -> impl Iterator<Item = (&'static str, String)> {
+    pub(super) fn problems(
+        &self,
+        earlier: &[SyncOptions],
+        collections: &[CollectionSpec],
+    ) -> impl Iterator<Item = (&'static str, String)> {
         let overlaps = |other: &SyncOptions| {
             other.collection == self.collection
                 && (other.objects.starts_with(&self.objects) || self.objects.starts_with(&other.objects))
         };
         let when = |is_wrong: bool, problem: &str| is_wrong.then(|| problem.to_owned());
+        let lacks_raft =
+            |spec: &CollectionSpec| spec.name == self.collection && spec.replication != Replication::Raft;
         let problems = [
+            ("collection", when(collections.iter().any(lacks_raft), "must have replication raft")),
             (
                 "collection",
                 CollectionName::parse(&self.collection).err().map(|error| error.reason.to_owned()),

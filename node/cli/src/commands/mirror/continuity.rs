@@ -97,7 +97,8 @@ impl From<Break> for Problem {
         };
         let message = format!(
             "stopped to keep data: {cause}. `odgm mirror --check` lists the \
-             differences. Use --as for another name, or --overwrite to replace the objects"
+             differences. Use --as for another name, or --overwrite to replace the objects. Without --keep-deleted, \
+             that also deletes those that the source lacks"
         );
         Side::Target.problem(Retry::Never, &message)
     }

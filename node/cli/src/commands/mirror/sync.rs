@@ -5,6 +5,7 @@
 mod attempt;
 mod changes;
 mod conflicts;
+mod deferred;
 mod merge;
 mod pair;
 mod plan;
@@ -23,6 +24,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use self::attempt::Job;
+use self::rounds::Link;
 use super::driver::{Driver, connect, with_sessions};
 use super::problem::Side;
 use super::status::State;
@@ -63,7 +65,12 @@ pub(in crate::commands) async fn run(common: &Common, arguments: SyncArguments) 
     );
     let driver = Driver { once, interval, lock_ttl, ..Driver::default() };
     driver.status.count_conflicts(0);
-    let job = Job { subset: Subset::new(collection, arguments.objects.as_deref()), prefer, driver };
+    let job = Job {
+        subset: Subset::new(collection, arguments.objects.as_deref()),
+        prefer,
+        driver,
+        link: Link::default(),
+    };
     let sync = async |local: &GridClient, site: &GridClient| job.attempt(local, site).await;
     let attempt = async || with_sessions((common, Side::Local), (&site, Side::Site), &sync).await;
     job.driver.run_command(common.output, attempt).await?;
@@ -104,7 +111,12 @@ async fn run_in_node(local: &GridClient, options: SyncOptions, stop: &Cancellati
     let site = Common::of_context(context, options.timeout.duration());
     let collection = CollectionName::parse(&options.collection).expect("the name is valid");
     let driver = Driver { interval: INTERVAL, lock_ttl: LOCK_TTL, stop: stop.clone(), ..Driver::default() };
-    let job = Job { subset: Subset::new(&collection, Some(&options.objects)), prefer, driver };
+    let job = Job {
+        subset: Subset::new(&collection, Some(&options.objects)),
+        prefer,
+        driver,
+        link: Link::default(),
+    };
     let attempt = async || {
         let Some(site) = stop.run_until_cancelled(connect((&site, Side::Site))).await.transpose()? else {
             return Ok(());

@@ -5,7 +5,7 @@ use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::pair::Pair;
-use super::rounds::Rounds;
+use super::rounds::{Link, Rounds};
 use super::state::{self, Record, State};
 use crate::commands::mirror::creation::{create, description_of, exists, for_records};
 use crate::commands::mirror::driver::{Driver, release};
@@ -18,17 +18,22 @@ pub(super) struct Job {
     pub(super) subset: Subset,
     pub(super) prefer: SyncSide,
     pub(super) driver: Driver,
+    pub(super) link: Link,
 }
 
 impl Job {
     pub(super) async fn attempt(&self, local: &GridClient, site: &GridClient) -> Result<(), Problem> {
         // Repeating a request that is only slow would add to the queue of the link.
-        let site = &site.with_timeouts(site.options().deadline, site.options().deadline);
+        let timeout = self.link.deferred.borrow().timeout(site.options().deadline);
+        let site = &site.with_timeouts(timeout, timeout);
         let (clusters, records) = ([(local, Side::Local), (site, Side::Site)], state::collection());
         let Driver { status, stop, .. } = &self.driver;
+        let state = State { client: local.clone(), subset: self.subset.clone() };
+        let has_records = exists(clusters[0], &records).await?;
+        let has_run = has_records && state.record().await?.is_some();
         for [here, there] in [clusters, [clusters[1], clusters[0]]] {
             // A collection that is deleted later is not created again, because its owner may be about to do so.
-            if !status.has_started() && !exists(here, &self.subset.collection).await? {
+            if !has_run && !exists(here, &self.subset.collection).await? {
                 create(
                     here,
                     &self.subset.collection,
@@ -42,7 +47,7 @@ impl Job {
         if ends[1].check_is_not(&ends[0]).is_err() {
             return Err(Side::Site.problem(Retry::Never, "it is the local cluster itself"));
         }
-        if !exists(clusters[0], &records).await? {
+        if !has_records {
             create(clusters[0], &records, &for_records(), status).await?;
         }
         self.subset.check_overlap(clusters[0], &records).await?;
@@ -54,7 +59,7 @@ impl Job {
             biased;
             () = lock.lost() => Err(Side::Local.problem(Retry::Always, "the lock was lost")),
             () = stop.cancelled() => Ok(()),
-            ended = Box::pin(self.run(ends)) => ended,
+            ended = Box::pin(self.run(ends, state)) => ended,
         };
         release(lock).await;
         ended
@@ -70,9 +75,8 @@ impl Job {
         Err(side.failed(ClientError::Refused(Refusal::new(Code::Unsupported, message))))
     }
 
-    async fn run(&self, mut ends: [End; 2]) -> Result<(), Problem> {
-        let (state, status) =
-            (State { client: ends[0].client.clone(), subset: self.subset.clone() }, &self.driver.status);
+    async fn run(&self, mut ends: [End; 2], state: State) -> Result<(), Problem> {
+        let status = &self.driver.status;
         let records = End::find(Side::Local, &state.client, &state::collection(), &self.subset).await?;
         let earlier = state.record().await?.filter(|record| record.origin == records.identity.origin);
         let mut is_continued = earlier.is_some();
@@ -99,7 +103,7 @@ impl Job {
         record.sides.iter_mut().zip(&ends).for_each(|(followed, end)| followed.update(&end.identity));
         state.store(&record).await?;
         let pair = Pair::new(ends, records, state, status);
-        let mut rounds = Rounds::new(&pair, self.prefer, &self.driver, record);
+        let mut rounds = Rounds::new(&pair, self.prefer, &self.driver, &self.link, record);
         if self.driver.once { rounds.once().await } else { rounds.follow().await }
     }
 }

@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odgm_node_daemon::config::SyncSide;
+use odgm_shard_client::Place;
 use odgm_shard_client::copy::Follower;
-use odgm_shard_client::{ClientError, Place};
 use odgm_shard_protocol::object::{ObjectKey, Partition};
 use odgm_shard_protocol::protocol::Code;
 
 use super::pair::{PAGE, Pair};
 use crate::commands::mirror::problem::{At, Problem, Retry};
 
-/// The approximate size of a listed key, or of a change without its value.
-const KEY_BYTES: u64 = 128;
 /// The revision of a change of which only the effect is known.
 pub(super) const UNKNOWN: u64 = u64::MAX;
 
@@ -58,26 +56,25 @@ impl Changed {
         (side, partition): (SyncSide, Partition),
         next: &mut u64,
     ) -> Result<bool, Problem> {
-        let (end, mut bytes) = (&pair.ends[side as usize], 0);
-        let mut follower = Follower::new(&end.client, &end.name, partition).matching(&end.subset.pattern());
+        let (end, mut count) = (&pair.ends[side as usize], 0);
+        let mut follower =
+            Follower::new(&end.client, &end.name, partition).matching(&end.subset.pattern()).keys_only();
         loop {
             let from = Place { next: *next, incarnation: Some(end.identity.meta.incarnation.clone()) };
             let changes = match follower.changes(&from).await {
                 Err(error) if matches!(error.code(), Some(Code::Compacted | Code::Unsupported)) => {
                     return Ok(false);
                 }
-                // A page of large values may never cross a slow link in time.
-                Err(ClientError::Unknown { .. }) => return Ok(false),
                 changes => changes.at(end.side)?,
             };
             for event in changes.events {
-                bytes += event.found.value.len() as u64 + KEY_BYTES;
+                count += 1;
                 self.note(side, event.key, event.found.revision);
             }
             *next = changes.next;
             if changes.next > changes.revision {
                 return Ok(true);
-            } else if bytes > pair.state.count().await? * KEY_BYTES / u64::from(end.partitions()) {
+            } else if count > pair.state.count().await? / u64::from(end.partitions()) {
                 return Ok(false);
             }
         }

@@ -38,6 +38,9 @@ pub(super) async fn print(
     format: Format,
     arguments: &SyncArguments,
 ) -> Result<(), Failure> {
+    if let Some(name) = &arguments.collection {
+        client.meta(name).await?;
+    }
     let collection = arguments.collection.as_ref().map_or("$*", |name| name.as_str());
     let prefix = arguments.objects.as_deref().unwrap_or("$*");
     let (mut lister, mut all) =

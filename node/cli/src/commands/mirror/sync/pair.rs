@@ -1,13 +1,14 @@
 //! The two real clusters of an attempt.
 
 use std::cell::Cell;
+use std::time::Instant;
 
 use odgm_node_daemon::config::SyncSide;
 use odgm_shard_client::copy::{Follower, Write};
 use odgm_shard_client::{ClientError, Condition, Consistency, Edit, Listed, Place, Put, Selected};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_protocol::protocol::parameters::hex_16;
+use odgm_shard_protocol::protocol::parameters::{hex_16, millis};
 use odgm_shard_server::ntp::unix_ms;
 use uuid::Uuid;
 
@@ -31,17 +32,22 @@ pub(super) struct Pair<'a> {
     status: &'a Status,
     /// A revision that each partition is known to have reached.
     reached: [Vec<Cell<u64>>; 2],
+    /// The clock of each side at its last write with a deadline, and when that was acknowledged.
+    clocks: [Cell<Option<(u64, Instant)>>; 2],
 }
 
 /// Returns whether a refusal concerns one key, and need not delay the others.
 pub(super) fn concerns_key(error: &ClientError) -> bool {
-    matches!(error.code(), Some(Code::TooLarge | Code::Quota | Code::Locked | Code::ReadOnly))
+    matches!(
+        error.code(),
+        Some(Code::TooLarge | Code::Quota | Code::Locked | Code::ReadOnly | Code::Forbidden)
+    )
 }
 
 impl<'a> Pair<'a> {
     pub(super) fn new(ends: [End; 2], records: End, state: State, status: &'a Status) -> Self {
         let reached = ends.each_ref().map(|end| vec![Cell::new(0); end.partitions() as usize]);
-        Pair { ends, records, state, status, reached }
+        Pair { ends, records, state, status, reached, clocks: Default::default() }
     }
 
     pub(super) fn mark(&self, side: SyncSide, revision: u64) -> Mark {
@@ -73,10 +79,16 @@ impl Clusters for Pair<'_> {
         };
         let (revision, deadline) = (found.revision, found.expires_unix_ms);
         self.reach(side, partition, revision);
-        // A copy gets the whole time to live, so that it does not expire first. A commit time is ahead of the
-        // deadline's clock after that clock was set back.
-        let written = found.timestamp.map(|at| unix_ms(at.time)).filter(|written| *written < deadline);
-        let ttl_ms = deadline.saturating_sub(written.unwrap_or_else(now_unix_ms)).max(deadline.min(1));
+        // The time left is counted from a moment that the side's own clock has passed, so that no write shortens it.
+        // A moment beyond the deadline shows that the clock was set back.
+        let clock =
+            self.clocks[side as usize].get().map(|(then, at)| now_unix_ms().min(then + millis(at.elapsed())));
+        let passed = clock
+            .into_iter()
+            .chain(found.timestamp.map(|at| unix_ms(at.time)))
+            .filter(|at| *at < deadline)
+            .max();
+        let ttl_ms = deadline.saturating_sub(passed.unwrap_or_else(now_unix_ms)).max(deadline.min(1));
         let value = Write::from(Listed { key: key.clone(), found }).value;
         Ok(Version {
             value,
@@ -128,6 +140,10 @@ impl Clusters for Pair<'_> {
             done => done.at(end.side)?,
         };
         self.reach(*side, partition, done.revision);
+        if value.is_some() && *ttl_ms > 0 {
+            self.clocks[*side as usize]
+                .set(Some((done.expires_unix_ms.saturating_sub(*ttl_ms), Instant::now())));
+        }
         self.status.count_writes(&[Write { key: key.clone(), value: value.clone(), expiry_ms: 0 }]);
         let (revision, mark) = (value.is_some().then_some(done.revision), self.mark(*side, done.revision));
         Ok(Written::Done(Version { value, deadline: done.expires_unix_ms, ttl_ms: *ttl_ms, revision, mark }))

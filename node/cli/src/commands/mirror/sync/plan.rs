@@ -87,9 +87,8 @@ pub(super) fn plan(
     if value.is_none()
         && let Some(kept) = SyncSide::BOTH.into_iter().find(|side| at(*side).value.is_some())
     {
-        // A copy expires while the link is down, although the original was written again.
-        let has_lapsed =
-            agreed.deadlines[kept.other() as usize] > 0 && (is_renewed(kept) || !losses.is_empty());
+        // A copy expires while the link is down, although the original was renewed.
+        let has_lapsed = agreed.deadlines[kept.other() as usize] > 0 && is_renewed(kept);
         if has_lapsed || agreed.is_doubtful || deletes == Deletes::Undo {
             (value, losses) = (at(kept).value.clone(), vec![Loss::whole(kept.other(), values)]);
         }
