@@ -1,0 +1,55 @@
+// Which partition of a collection owns an object.
+#pragma once
+
+#include <numeric>
+
+#include "decode.hpp"
+
+namespace odgm::detail {
+
+/// CRC-32 (IEEE).
+inline std::uint32_t checksum(std::string_view data) {
+    std::uint32_t crc = 0xffffffff;
+    for (const char byte : data) {
+        crc ^= static_cast<unsigned char>(byte);
+        for (int bit = 0; bit < 8; ++bit) crc = (crc >> 1U) ^ ((crc & 1U) * 0xedb88320);
+    }
+    return ~crc;
+}
+
+struct Layout {
+    std::uint32_t partitions;
+    /// Empty if the whole id is hashed.
+    std::string partition_by;
+    Duration rid_window;
+
+    explicit Layout(const Json& meta)
+        : partitions(field<std::uint32_t>(meta, "partitions")),
+          partition_by(field<std::string>(meta, "partition_by")),
+          rid_window(field<std::uint32_t>(meta, "rid_window_ms", 60'000)) {
+        if (partitions == 0 || partitions > 65536) bad_reply("invalid number of partitions");
+    }
+
+    bool operator!=(const Layout& other) const {
+        return partitions != other.partitions || partition_by != other.partition_by;
+    }
+
+    std::uint32_t owner(const std::string& key) const {
+        return checksum(key.substr(0, key.find_first_of("/" + partition_by))) % partitions;
+    }
+
+    /// Returns the partitions that can have keys that match a pattern.
+    std::vector<std::uint32_t> owners(const std::string& pattern) const {
+        if (!contains(object_of(pattern), '*')) return {owner(pattern)};
+        std::vector<std::uint32_t> all(partitions);
+        std::iota(all.begin(), all.end(), 0U);
+        return all;
+    }
+
+    /// Tells the node that a list takes `partition_by` into account.
+    void declare_in(Parameters& list) const {
+        if (!partition_by.empty()) list["partition_by"] = partition_by;
+    }
+};
+
+}  // namespace odgm::detail
