@@ -56,7 +56,9 @@ struct OwnSession {
             throw std::runtime_error("failed to open the session");
         }
     }
-    ~OwnSession() { z_drop(z_move(owned)); }
+    ~OwnSession() {
+        std::thread([this] { z_drop(z_move(owned)); }).join();
+    }
     z_owned_session_t owned{};
 };
 
@@ -254,7 +256,8 @@ private:
 
 int main() {
     try {
-        Driver driver;
+        // As in many programs, the objects of the client are destroyed after `main` has returned.
+        static Driver driver;
         for (std::string line; std::getline(std::cin, line);)
             std::cout << driver.run(Json::parse(line)).dump() << std::endl;
     } catch (const std::exception& error) {

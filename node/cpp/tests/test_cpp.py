@@ -175,6 +175,7 @@ def test_bad_input_is_refused_and_changes_nothing(cpp: Driver, things: odgm.Coll
     for step in invalid:
         assert cpp.fails(key="a", **step) == "INVALID_PARAMETER", step
     assert cpp("list", pattern="**") == []
+    assert "too short" in cpp.result("lock", key="a", ttl=1, wait=60_000)["message"]
     assert cpp.fails("connect", endpoints=f"127.0.0.1:{free_port()}") == "CONNECT"
     cpp.connect(node.endpoint, "missing")
     assert {cpp.fails(do, key="a", wait=60_000) for do in ("put", "list", "watch", "lock", "claim")} == {"NO_COLLECTION"}

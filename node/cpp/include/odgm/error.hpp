@@ -73,7 +73,7 @@ namespace detail {
 
 [[noreturn]] inline void invalid(const std::string& message) { throw Refused({"INVALID_PARAMETER", message}); }
 
-/// Gives back a lock or a claim where no error can be reported. After a failure, either expires.
+/// Cleans up where no error can be reported. After a failure, a lock or a claim expires.
 template <class Cleanup>
 void best_effort(const Cleanup& cleanup) noexcept {
     try {

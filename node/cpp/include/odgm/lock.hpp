@@ -67,7 +67,7 @@ public:
         const auto client = client_.with_cancel(options_.cancel);
         const auto deadline = deadline_after(options_.wait);
         client.check_cancel();
-        for (int late_grants = 0; late_grants <= 5;) {
+        while (late_grants_ <= 5) {
             const auto sent = now();
             const auto reply = wait_once(client, deadline);
             client.check_cancel();
@@ -76,7 +76,7 @@ public:
                 return grant(*reply, sent);
             }
             // The time of a late grant is unknown. A repeat renews the lock.
-            late_grants = reply ? late_grants + 1 : 0;
+            if (reply) ++late_grants_;
         }
         invalid("a ttl of " + millis(options_.ttl) + " is too short: each request takes more than half of it");
     }
@@ -91,17 +91,20 @@ private:
             return request(client, wait);
         } catch (const OutcomeUnknown& error) {
             if (!error.retry() || now() >= deadline) throw;
+            client.sleep(retry_pause);
         } catch (const Refused& error) {
             const bool is_locked = error.code() == "LOCKED";
             if (error.code() == "CONFLICT") {
                 rid_ = random_rid();  // The lock was granted and has expired, but the reply was lost.
-            } else if (wait == 0ms || !error.retry() || !(is_repeat || is_locked || error.code() == "NOT_LEADER")) {
+                return std::nullopt;
+            }
+            if (wait == 0ms || !error.retry() || !(is_repeat || is_locked || error.code() == "NOT_LEADER")) {
                 may_be_queued_ = is_repeat && !is_locked;
                 throw;
             }
-            if (is_locked) return std::nullopt;
+            if (!is_locked) client.sleep(retry_pause);
         }
-        client.sleep(retry_pause);
+        late_grants_ = 0;
         return std::nullopt;
     }
 
@@ -120,6 +123,8 @@ private:
     LockOptions options_;
     std::string rid_ = random_rid();
     bool may_be_queued_ = false;
+    /// Number of consecutive grants that arrived too late to be used.
+    int late_grants_ = 0;
 };
 
 }  // namespace detail

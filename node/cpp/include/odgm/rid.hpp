@@ -2,6 +2,7 @@
 #pragma once
 
 #include <array>
+#include <random>
 
 #include "decode.hpp"
 
@@ -10,6 +11,16 @@ namespace odgm::detail {
 inline std::string big_endian(std::uint32_t word) {
     return {static_cast<char>(word >> 24U), static_cast<char>(word >> 16U), static_cast<char>(word >> 8U),
             static_cast<char>(word)};
+}
+
+/// Unlike zenoh's generator, this one has no destructor, so it still works while globals are destroyed.
+inline std::uint32_t random_number() {
+    thread_local auto generator = [] {
+        std::random_device device;
+        std::seed_seq seed{device(), device(), device(), device()};
+        return std::mt19937(seed);
+    }();
+    return static_cast<std::uint32_t>(generator());
 }
 
 inline std::string random_rid() {

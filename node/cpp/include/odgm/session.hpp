@@ -5,6 +5,7 @@
 
 #include <deque>
 #include <limits>
+#include <thread>
 
 #include "values.hpp"
 
@@ -141,8 +142,6 @@ inline bool key_includes(std::string pattern, const std::string& key) {
     return z_keyexpr_includes(z_loan(outer), z_loan(inner));
 }
 
-inline std::uint32_t random_number() { return z_random_u32(); }
-
 /// What a query carries besides its selector.
 struct Body {
     std::optional<Value> value{};
@@ -211,7 +210,8 @@ private:
         auto* empty = new Owned;
         z_internal_null(empty);
         return std::shared_ptr<Owned>(empty, [](Owned* owned) {
-            z_drop(z_move(*owned));
+            // A global is destroyed after the thread-local storage of the main thread, without which zenoh aborts.
+            best_effort([owned] { std::thread([owned] { z_drop(z_move(*owned)); }).join(); });
             delete owned;
         });
     }
