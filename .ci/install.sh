@@ -20,6 +20,7 @@ for package in tokio zenoh{,-transport,-protocol,-codec} odgm-{storage,transport
 done
 cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm "${unoptimized[@]}"
 from-git/bin/odgm --version
+"$root/.ci/install-python.sh" "$CARGO_TARGET_DIR" "$work/from-git/bin/odgm"
 
 git clone --quiet "$root" clone
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
@@ -42,6 +43,8 @@ cargo add --quiet --manifest-path packages/odgm-libraries/Cargo.toml --path clon
 cp clone/Cargo.lock packages
 cargo check --quiet --workspace --manifest-path packages/Cargo.toml "${settings[@]}"
 
+# With this setting, the project reuses libraries of the other builds.
+export CARGO_PROFILE_DEV_DEBUG=false
 cargo new --quiet first
 cd first
 cargo add --quiet odgm --git "file://$root" --no-default-features

@@ -1,6 +1,8 @@
 """One node serves most tests, each of which has collections of its own."""
 
+import asyncio
 import contextlib
+import inspect
 import os
 import signal
 import uuid
@@ -8,10 +10,26 @@ from collections.abc import Iterator
 
 import odgm
 import pytest
-from nodes import Node, Proxy, release_ports, until
+from nodes import DEADLINE, Node, Proxy, release_ports, until
 
 for variable in [name for name in os.environ if name.startswith("ODGM_")]:
     del os.environ[variable]
+
+
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Runs an `async` test, which fails if a task or callback leaves an error to the event loop."""
+    if not inspect.iscoroutinefunction(test := pyfuncitem.obj):
+        return None
+    unhandled: list[object] = []
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
+        fixtures = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
+        await asyncio.wait_for(test(**fixtures), 3 * DEADLINE)
+
+    asyncio.run(main())
+    assert not unhandled
+    return True
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -13,7 +13,10 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 PACKAGE = Path(__file__).resolve().parents[1]
 REPOSITORY = PACKAGE.parents[1]
@@ -85,7 +88,7 @@ class Node:
             "http": {"listen": f"127.0.0.1:{self._http}"},
         }
 
-    def __enter__(self) -> Self:
+    def __enter__(self) -> "Self":
         self.directory.mkdir(exist_ok=True)
         (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
         with open(self.directory / "log", "wb") as log:
@@ -189,6 +192,8 @@ class Proxy:
         self._sockets: list[socket.socket] = []
         self._lock = threading.Lock()
         self._is_cut = False
+        self._flows = threading.Event()
+        self._flows.set()
         self.withholds_replies = False
         self.request_bytes = self.reply_bytes = 0
         self.request_bytes_per_second = self.reply_bytes_per_second = math.inf
@@ -204,6 +209,14 @@ class Proxy:
             yield
         finally:
             self._is_cut = False
+
+    @contextlib.contextmanager
+    def stalled(self) -> Iterator[None]:
+        self._flows.clear()
+        try:
+            yield
+        finally:
+            self._flows.set()
 
     def close(self) -> None:
         self._is_cut = True
@@ -236,6 +249,7 @@ class Proxy:
     def _copy(self, source: socket.socket, sink: socket.socket, is_reply: bool) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
+                self._flows.wait()
                 if (
                     is_reply
                     and self.lose_reply_with is not None

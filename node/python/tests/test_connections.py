@@ -124,13 +124,13 @@ def test_a_request_that_is_sent_during_the_exit_leaves_no_lock(node: Node, thing
 import odgm, threading, time
 things = odgm.connect().collection("{things.name}")
 asking, queued, request = threading.Event(), threading.Event(), odgm._lock._Contender._request
-def late(self, wait, timeout):
+async def late(self, wait, timeout):
     if wait:
         asking.set()
         queued.wait()
-        return request(self, wait, timeout)
+        return await request(self, wait, timeout)
     try:
-        return request(self, wait, timeout)
+        return await request(self, wait, timeout)
     finally:
         queued.set()
         time.sleep(0.1)
@@ -154,7 +154,10 @@ waiter.start()
 while not channel.cleanups:
     time.sleep(0.01)
 leave = channel.cleanups.pop()
-channel.cleanups.add(lambda: (leave(), waiter.join()))
+async def slowly():
+    await leave()
+    waiter.join()
+channel.cleanups.add(slowly)
 """
     with things.lock("dock"), python(node.endpoint, "-c", program) as process:
         assert (process.communicate(timeout=DEADLINE), process.returncode) == (("", ""), 0)
@@ -195,7 +198,7 @@ class Subscriber:
         time.sleep(0.5)
         print("released", flush=True)
 channel = odgm.connect()._client.channel
-channel.spawn("events", lambda held=Subscriber(): channel._closed.wait())
+channel.spawn_thread("events", lambda held=Subscriber(): odgm._waiting.run(channel._closed.wait()))
 """
     with python(node.endpoint, "-c", program) as process:
         assert process.communicate(timeout=DEADLINE) == ("released\n", "")

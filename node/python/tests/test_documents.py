@@ -5,10 +5,11 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-import tomllib
+import textwrap
 from pathlib import Path
 
 import odgm
+import pytest
 from nodes import DEADLINE, PACKAGE, REPOSITORY, Node, python
 
 
@@ -19,10 +20,14 @@ def output(node: Node, *arguments: str | Path) -> str:
     return printed
 
 
-def test_the_manual_runs_and_prints_what_its_comments_say(node: Node) -> None:
-    manual = (REPOSITORY / "docs/python.md").read_text()
+@pytest.mark.parametrize("page", ["python.md", "asyncio.md"])
+def test_the_manual_runs_and_prints_what_its_comments_say(node: Node, page: str) -> None:
+    manual = (REPOSITORY / "docs" / page).read_text()
     blocks = re.findall(r"^```python\n(.*?)^```$", manual, re.MULTILINE | re.DOTALL)
     assert max(len(block.splitlines()) for block in blocks) <= 10
+    if page == "asyncio.md":
+        body = textwrap.indent("\n".join(blocks[1:]), " " * 8)
+        blocks = [blocks[0].replace("\nasyncio.run(", body + "\nasyncio.run(")]
     program = "\n".join(blocks)
     expected = [
         line
@@ -86,9 +91,5 @@ def test_pip_installs_the_package_from_a_repository(tmp_path: Path) -> None:
 
 
 def test_the_package_has_the_version_of_the_nodes() -> None:
-    assert (
-        odgm.__version__
-        == tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"][
-            "package"
-        ]["version"]
-    )
+    package = (REPOSITORY / "Cargo.toml").read_text().partition("[workspace.package]")[2]
+    assert odgm.__version__ == re.findall(r'^version = "(.*)"', package, re.MULTILINE)[0]

@@ -1,7 +1,7 @@
 import pickle
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta, timezone
 
 import odgm
 import pytest
@@ -31,7 +31,7 @@ def test_bytes_text_and_json_keep_their_value_and_encoding(
         b"x" * 300,
         written.revision,
     )
-    assert item.time is not None and abs(item.time - datetime.now(UTC)) < timedelta(
+    assert item.time is not None and abs(item.time - datetime.now(timezone.utc)) < timedelta(
         hours=1
     )
     things.put("text", "grüß")

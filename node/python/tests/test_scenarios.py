@@ -58,6 +58,14 @@ def run(step: dict[str, Any], things: odgm.Collection, proxy: Proxy, kept: dict[
         case "next":
             event = kept[name].poll(DEADLINE)
             return [event.key, event.text]
+        case _:
+            inject(step, proxy)
+    return None
+
+
+def inject(step: dict[str, Any], proxy: Proxy) -> None:
+    seconds = step.get("ms", 0) / 1000
+    match step["do"]:
         case "cut":
             stack = contextlib.ExitStack()
             stack.enter_context(proxy.cut())
@@ -67,7 +75,6 @@ def run(step: dict[str, Any], things: odgm.Collection, proxy: Proxy, kept: dict[
             threading.Timer(seconds, reconnect, [proxy]).start()
         case other:
             pytest.fail(f"unknown step {other}")
-    return None
 
 
 def reconnect(proxy: Proxy) -> None:

@@ -7,12 +7,15 @@
             robots.merge("r7", {"docked": True})
 
 Calls block, and are retried until their outcome is known or the grid's timeout has passed. Durations are seconds or
-`timedelta` values.
+`timedelta` values. `odgm.aio` has the same names for asyncio.
 """
 
-from ._cache import Cache
-from ._claim import Claim, Failure
-from ._collection import Collection, WriteOptions
+from ._blocking.collection import Collection
+from ._blocking.coordination import Claim, Lock
+from ._blocking.following import Cache, Watch
+from ._blocking.grid import Grid, connect
+from ._claim import Failure
+from ._collection import WriteOptions
 from ._errors import (
     Busy,
     Closed,
@@ -40,9 +43,7 @@ from ._errors import (
     Unsupported,
     WrongPartition,
 )
-from ._grid import Grid, connect
 from ._listing import Selection, Totals, Where
-from ._lock import Lock
 from ._transaction import (
     Check,
     Delete,
@@ -55,7 +56,6 @@ from ._transaction import (
     TransactionResult,
 )
 from ._values import Duration, Event, Item, Json, Value, Written
-from ._watch import Watch
 
 __version__ = "0.3.0"
 

@@ -1,6 +1,5 @@
 """One attempt of a request: a zenoh query and the interpretation of its replies."""
 
-import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -56,10 +55,10 @@ class Attempt:
             selector, timeout, request.payload, request.encoding, request.attachment, request.is_urgent
         )
 
-    def wait(self) -> "Attempt":
-        """Blocks until the attempt has ended."""
+    async def wait(self) -> "Attempt":
+        """Waits until the attempt has ended."""
         with self._channel.call():
-            for reply in self._replies:
+            while (reply := await self._replies.next()) is not None:
                 if self._take(reply):
                     break
             else:
@@ -69,12 +68,12 @@ class Attempt:
 
     def poll(self) -> bool:
         """Returns whether the attempt has ended, without blocking."""
-        # zenoh raises an error when the query has ended.
-        with self._channel.call(), contextlib.suppress(zenoh.ZError):
-            while not self.succeeded:
-                if (reply := self._replies.try_recv()) is None:
+        with self._channel.call():
+            while not (self.succeeded or self._replies.is_exhausted):
+                if (reply := self._replies.poll()) is not None:
+                    self._take(reply)
+                elif not self._replies.is_exhausted:
                     return False
-                self._take(reply)
         self._end()
         return True
 

@@ -4,7 +4,7 @@ import json
 import struct
 import uuid
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
@@ -35,32 +35,32 @@ Result = Reply | Error
 """An error with `retry`, or an `OutcomeUnknown`, leaves the request to the caller."""
 
 
-def send(
+async def send(
     client: Client, plane: str, collection: str, requests: Iterable[tuple[str, Request]]
-) -> Iterator[tuple[str, Request, Result]]:
+) -> AsyncIterator[tuple[str, Request, Result]]:
     """Makes one attempt for each request, and yields the results in the order of the requests."""
     remaining = iter(requests)
     while wave := list(islice(remaining, _WAVE_REQUESTS)):
         results: dict[int, Result] = {}
         started = [
             (positions, partition, client.start(scope, batch, client.attempt_timeout))
-            for scope, partition, positions, batch in _batches(
+            for scope, partition, positions, batch in await _batches(
                 client, plane, collection, wave
             )
         ]
         for positions, partition, attempt in started:
             results.update(
-                zip(positions, _results(attempt.wait(), partition, len(positions)))
+                zip(positions, _results(await attempt.wait(), partition, len(positions)))
             )
         for position, (key, request) in enumerate(wave):
             yield key, request, results[position]
 
 
-def _batches(
+async def _batches(
     client: Client, plane: str, collection: str, wave: list[tuple[str, Request]]
 ) -> list[tuple[str, int, list[int], Request]]:
     """Groups requests by the key to which their batch may be sent. Raises `Forbidden` before anything is sent."""
-    partitions = client.partitions(collection)
+    partitions = await client.partitions(collection)
     groups: dict[tuple[str, int], list[list[tuple[int, bytes]]]] = defaultdict(
         lambda: [[]]
     )
@@ -68,7 +68,7 @@ def _batches(
     for position, (key, request) in enumerate(wave):
         partition = client.partition_of(collection, _encode.split_key(key)[0], partitions)
         whole = client.key(plane, collection, partition)
-        group = client.permissions.batch_key(whole, key), partition
+        group = await client.permissions.batch_key(whole, key), partition
         encoded = _request(key, request)
         if sizes[group] and sizes[group] + len(encoded) > _BATCH_BYTES:
             groups[group].append([])

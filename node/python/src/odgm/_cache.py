@@ -1,45 +1,31 @@
-"""A local copy of the keys that match a pattern, which a background thread keeps up to date."""
+"""A local copy of the keys that match a pattern, which is kept up to date in the background."""
 
 import threading
 import time
 import weakref
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
-from typing import Self
+from typing import TypeVar
 
 from ._channel import check_not_forked
 from ._client import Client
+from ._compat import Self
 from ._errors import Closed, Error
 from ._follower import Follower
 from ._values import Item
+from ._waiting import Signal
 
 _CHECK_INTERVAL = 1.0
 """Interval at which a cache confirms with each partition that it has missed nothing."""
 _MAX_STALENESS = 3.0
 
 
-class Cache(Mapping[str, Item]):
-    """A read-only mapping of keys to items that sends no request when it is read. Any thread may use it.
+class CacheView(Mapping[str, Item]):
+    """The members of a cache that never wait, for both interfaces."""
 
-    The changes of a partition are applied one key at a time and in order. While the cluster is unreachable the cache
-    keeps its values, and `is_current` turns false. It catches up by itself, also after the history was compacted or
-    the collection was repartitioned or created again. A key that expires stays until its delete event arrives.
-    """
-
-    def __init__(self, client: Client, collection: str, pattern: str) -> None:
-        started = time.monotonic()
-        self._follower = Follower(
-            client, collection, pattern, lists=True, interval=_CHECK_INTERVAL
-        )
-        # The thread does not refer to this object, so it ends when the cache is collected.
-        self._copy = _Copy(self._follower)
+    def __init__(self, copy: "Copy") -> None:
+        self._copy, self._follower = copy, copy.follower
+        # The background work does not refer to this object, so it ends when the cache is collected.
         weakref.finalize(self, self._follower.close).atexit = False
-        try:
-            self._follower.start()
-            client.channel.spawn("cache", self._copy.follow)
-            self._copy.wait_until_synced(started)
-        except BaseException:
-            self.close()
-            raise
 
     @property
     def is_current(self) -> bool:
@@ -62,25 +48,14 @@ class Cache(Mapping[str, Item]):
 
     @property
     def error(self) -> Error | None:
-        """The last error of the background thread, unless the cache has caught up since."""
+        """The last error in the background, unless the cache has caught up since."""
         failure = self._copy.failure
         return None if failure is None else failure[1]
 
-    def sync(self) -> None:
-        """Waits until the cache has every write that was acknowledged before this call, or raises the next error."""
-        check_not_forked()
-        started = time.monotonic()
-        self._follower.check_now()
-        self._copy.wait_until_synced(started)
-
     def snapshot(self) -> dict[str, Item]:
         """Returns a copy that later changes do not affect. Iteration uses one too."""
-        with self._copy.changed:
+        with self._copy.mutex:
             return self._copy.items.copy()
-
-    def close(self) -> None:
-        """Stops following. The values remain readable."""
-        self._follower.close()
 
     def __getitem__(self, key: str) -> Item:
         return self._copy.items[key]
@@ -100,28 +75,53 @@ class Cache(Mapping[str, Item]):
     def __repr__(self) -> str:
         return f"<odgm.Cache of {len(self)} keys, {'current' if self.is_current else 'not current'}>"
 
-    def __enter__(self) -> Self:
+
+class Cache(CacheView):
+    """A read-only mapping of keys to items that sends no request when it is read. See `odgm.Cache`."""
+
+    async def sync(self) -> None:
+        """Waits until the cache has every write that was acknowledged before this call, or raises the next error."""
+        await self._copy.sync()
+
+    async def close(self) -> None:
+        """Stops following. The values remain readable."""
+        self._follower.close()
+
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
 
-class _Copy:
-    """The state that the background thread writes."""
+_View = TypeVar("_View", bound=CacheView)
+
+
+async def open_cache(view: type[_View], client: Client, collection: str, pattern: str) -> _View:
+    started = time.monotonic()
+    copy = Copy(Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL))
+    async with copy.follower.opening():
+        copy.follower.start()
+        client.channel.spawn("cache", copy.follow)
+        await copy.wait_until_synced(started)
+    return view(copy)
+
+
+class Copy:
+    """The state that is written in the background."""
 
     def __init__(self, follower: Follower) -> None:
-        self._follower = follower
-        self.changed = threading.Condition()
+        self.follower = follower
+        self.mutex, self._reported = threading.RLock(), Signal()
         self.items: dict[str, Item] = {}
         self.synced: float | None = None
         self.failure: tuple[float, Error] | None = None
 
-    def follow(self) -> None:
+    async def follow(self) -> None:
         try:
             while True:
                 try:
-                    self._step()
+                    await self._step()
                 except Closed:
                     return
                 except Error as error:
@@ -129,12 +129,12 @@ class _Copy:
         finally:
             self._report(None, (float("inf"), Closed("the cache is closed")))
 
-    def _step(self) -> None:
-        event = self._follower.step()
+    async def _step(self) -> None:
+        event = await self.follower.step()
         if event is None:
-            synced = self._follower.synced
+            synced = self.follower.synced
             return self._report(synced, self.failure if synced is None else None)
-        with self.changed:
+        with self.mutex:
             if event.deleted:
                 self.items.pop(event.key, None)
             else:
@@ -144,13 +144,24 @@ class _Copy:
     def _report(
         self, synced: float | None, failure: tuple[float, Error] | None
     ) -> None:
-        with self.changed:
+        with self.mutex:
             self.synced, self.failure = synced, failure
-            self.changed.notify_all()
+            reported, self._reported = self._reported, Signal()
+        reported.set()
 
-    def wait_until_synced(self, since: float) -> None:
-        with self.changed:
-            while self.synced is None or self.synced < since:
-                if self.failure is not None and self.failure[0] >= since:
-                    raise self.failure[1]
-                self.changed.wait()
+    async def sync(self) -> None:
+        check_not_forked()
+        started = time.monotonic()
+        self.follower.check_now()
+        await self.wait_until_synced(started)
+
+    async def wait_until_synced(self, since: float) -> None:
+        while True:
+            with self.mutex:
+                synced, failure, reported = self.synced, self.failure, self._reported
+            if synced is not None and synced >= since:
+                return
+            if failure is not None and failure[0] >= since:
+                raise failure[1]
+            if not await reported.wait(_CHECK_INTERVAL) and self.follower.closed:  # `follow` may never have started.
+                raise Closed("the cache is closed")

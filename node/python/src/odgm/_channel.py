@@ -1,10 +1,10 @@
-"""Queries, subscriptions and threads on a zenoh session that can be replaced, and their shutdown.
+"""Queries, threads and tasks on a zenoh session that can be replaced, and their shutdown.
 
-No Python callback is given to zenoh: it would run in a thread that keeps the interpreter from exiting. Replies and
-samples arrive in zenoh's own queues instead, whose `recv` handles Ctrl-C. A daemon thread that returns from zenoh while
-the interpreter is finalizing can abort the process, so an exit handler closes each channel and waits for such calls.
+A thread that enters Python from zenoh while the interpreter is finalizing can abort the process, so an exit handler
+closes each channel, waits for the calls of daemon threads, and drops the callbacks that serve event loops.
 """
 
+import asyncio
 import atexit
 import contextlib
 import ctypes
@@ -13,25 +13,23 @@ import os
 import threading
 import time
 import weakref
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
 import zenoh
-from zenoh.handlers import FifoChannel, Handler, RingChannel
+from zenoh.handlers import FifoChannel
 
+from ._background import in_background, join_threads, off_loop, retain, shielded
 from ._errors import Closed, Error
 from ._failover import OVERDUE, Pending
+from ._replies import Replies, TaskReplies, ThreadReplies
+from ._sender import Sender
+from ._waiting import Call, Signal, is_blocking, run
 
 _T = TypeVar("_T")
 
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
-MAX_EVENTS = 4096
-"""Capacity of zenoh's queue of a subscription, which a thread empties. The oldest events are dropped, and replayed later."""
-MAX_EVENT_BYTES = 32 << 20
-"""Maximum size of the events in each queue of this package."""
-EVENT_OVERHEAD_BYTES = 512
 _SHUTDOWN_TIMEOUT = 2.0
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
@@ -50,16 +48,39 @@ class Channel:
         self._opening = threading.Lock()
         self._in_use: list[zenoh.Session] = []
         self.pending: set[Pending] = set()
-        self.subscriptions: set[Subscription] = set()
+        self.after_move: set[Callable[[], None]] = set()
+        self._senders: dict[bool, Sender] = {}
+        """By whether their queries are urgent."""
+        self._in_flight: set[TaskReplies] = set()
+        self._shielded: set[asyncio.Task[Any]] = set()
         self._owned = owned
         self._cancel = zenoh.CancellationToken()
-        self._closed = threading.Event()
+        self._closed = Signal()
         self._changed = threading.Condition()
         self._calls: set[object] = set()
         self.is_closing = False
-        self.cleanups: set[Callable[[], object]] = set()
+        self.cleanups: set[Callable[[], Call[None] | None]] = set()
         """Functions that `close` runs while requests are still possible."""
         _open.add(self)
+
+    def serve_tasks(self) -> None:
+        """Prepares for calls from an event loop."""
+        _serving_tasks.add(self)
+        self._replace_senders({False: Sender(), True: Sender()})
+
+    def _replace_senders(self, senders: dict[bool, Sender]) -> None:
+        former, self._senders = self._senders, senders
+        for replies in self._in_flight.copy():
+            replies.end()
+        for sender in former.values():
+            sender.close()
+
+    def submit(self, job: Callable[[], None], *, is_urgent: bool = False) -> None:
+        """Runs a job in the sending thread, if there is one."""
+        if (sender := self._senders.get(is_urgent)) is None:
+            job()
+        else:
+            sender.submit(job)
 
     def lasting_session(self) -> zenoh.Session:
         """Returns a session that no move closes."""
@@ -91,10 +112,13 @@ class Channel:
             _close(former)
 
         in_background("close", retire)
+        if self._senders:  # They may be blocked on the former session.
+            self._replace_senders({False: Sender(), True: Sender()})
         if self._closed.is_set():
+            self._replace_senders({})
             _close(session)
-        for subscription in self.subscriptions.copy():
-            subscription.declare()
+        for declare in self.after_move.copy():
+            declare()
 
     def on_session(self, operation: Callable[[zenoh.Session], _T]) -> _T:
         """Repeats an operation that failed, and thus sent nothing, because a move closed its session."""
@@ -114,8 +138,8 @@ class Channel:
         if self._closed.is_set():
             raise closed("the grid is closed")
 
-    def sleep(self, seconds: float) -> None:
-        self._closed.wait(seconds)
+    async def sleep(self, seconds: float) -> None:
+        await self._closed.wait(seconds)
         self.check_open()
 
     @contextlib.contextmanager
@@ -145,32 +169,57 @@ class Channel:
         encoding: str | None = None,
         attachment: bytes | None = None,
         is_urgent: bool = False,
-    ) -> "Handler[zenoh.Reply]":
-        return self.on_session(
-            lambda session: session.get(
-                selector,
-                FifoChannel(MAX_REPLIES),
-                consolidation=zenoh.ConsolidationMode.NONE,
-                timeout=max(timeout, 0.001),
-                payload=payload,
-                encoding=encoding,
-                attachment=attachment,
-                priority=zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None,
-                cancellation_token=self._cancel,
+    ) -> Replies:
+        def query(handler: Any, seconds: float) -> Any:
+            return self.on_session(
+                lambda session: session.get(
+                    selector,
+                    handler,
+                    consolidation=zenoh.ConsolidationMode.NONE,
+                    timeout=max(seconds, 0.001),
+                    payload=payload,
+                    encoding=encoding,
+                    attachment=attachment,
+                    priority=zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None,
+                    cancellation_token=self._cancel if isinstance(handler, FifoChannel) else _callbacks,
+                )
             )
-        )
 
-    def spawn(self, name: str, work: Callable[[], None]) -> None:
-        """Runs `work` in a daemon thread, for which `close` waits."""
+        if is_blocking():
+            return ThreadReplies(query(FifoChannel(MAX_REPLIES), timeout))
+        self.check_open()
+        replies = TaskReplies(timeout, self._in_flight)
+        self.submit(lambda: replies.send(query), is_urgent=is_urgent)
+        return replies
 
-        def run() -> None:
+    def spawn(self, name: str, work: Callable[[], Call[object]]) -> None:
+        """Runs `work` in a task, or for a blocking caller in a daemon thread. `close` waits for it."""
+
+        async def perform() -> None:
+            with contextlib.suppress(Closed, SystemExit), self.call():
+                await work()
+
+        if is_blocking():
+            self.spawn_thread(name, lambda: run(work()))
+        else:
+            retain(asyncio.create_task(perform(), name=f"odgm-{name}"))
+
+    def spawn_thread(self, name: str, work: Callable[[], object]) -> None:
+        def perform() -> None:
             with contextlib.suppress(Closed), self.call():
                 work()
 
         # The thread still releases the objects of `work` after the call, and their destructors enter zenoh too.
-        in_background(name, run)
+        in_background(name, perform)
 
-    def close(self) -> None:
+    async def shield(self, call: Call[_T]) -> _T:
+        """Completes a call even if its caller is cancelled. `close` waits for it."""
+        return await shielded(call, self._shielded)
+
+    async def close(self) -> None:
+        await shielded(self._close())
+
+    async def _close(self) -> None:
         if _forked.is_set():
             return
         self.is_closing = True
@@ -181,107 +230,25 @@ class Channel:
                 except KeyError:
                     break
                 with contextlib.suppress(Error):
-                    cleanup()
+                    if (call := cleanup()) is not None:
+                        await self.shield(call)
+            if self._shielded and not is_blocking():
+                await asyncio.wait(self._shielded, timeout=2 * _SHUTDOWN_TIMEOUT)
         finally:
             self._closed.set()
-            self._cancel.cancel()  # type: ignore[no-untyped-call]
-            if self._owned:
-                _close(self.session)
-                if self._lasting is not None and self._lasting is not self.session:
-                    _close(self._lasting)
-            with self._changed:
-                self._changed.wait_for(lambda: not self._calls, _SHUTDOWN_TIMEOUT)
-            _open.discard(self)
+            self._replace_senders({})
+            await off_loop("close", self._disconnect)
 
-
-class Subscription:
-    """The samples of a key expression, in a bounded queue on which a thread can wait with a timeout."""
-
-    def __init__(self, channel: Channel, key: str) -> None:
-        self._channel = channel
-        self._samples: deque[tuple[zenoh.Sample, int]] = deque()
-        self._bytes, self._queueing = 0, threading.Lock()
-        self._woken = threading.Event()
-        self.closed = False
-        self.has_moved = False
-        """Set when events may have been lost because the channel has moved."""
-        self._key, self._declaring = key, threading.Lock()
-        self._session: zenoh.Session | None = None
-        self._subscribers: list[zenoh.Subscriber[Handler[zenoh.Sample]]] = []
-        self._monitored: list[Pending] = []
-        channel.subscriptions.add(self)
-        channel.cleanups.add(self.close)
-        try:
-            self.declare()
-        except BaseException:
-            self.close()
-            raise
-
-    def declare(self) -> None:
-        """Subscribes on the current session of the channel."""
-        with self._declaring:
-            self._channel.on_session(self._declare_on)
-
-    def _declare_on(self, session: zenoh.Session) -> None:
-        if session is self._session:
-            return
-        subscriber = session.declare_subscriber(self._key, RingChannel(MAX_EVENTS))
-        handler = subscriber.handler
-        self._subscribers = [subscriber]
-        self.has_moved, self._session = self._session is not None, session
-        self._channel.spawn("events", lambda: self._receive(session, subscriber, handler))
-        self.wake()
-        if self.closed:
-            self.close()
-
-    def _receive(self, session: zenoh.Session, _subscriber: object, handler: "Handler[zenoh.Sample]") -> None:
-        """Keeps the subscriber until its session has closed, because undeclaring can block on a frozen node."""
-        for sample in handler:
-            size = len(sample.payload) + len(sample.attachment or b"") + EVENT_OVERHEAD_BYTES
-            with self._queueing:
-                while self._samples and self._bytes + size > MAX_EVENT_BYTES:
-                    self._bytes -= self._samples.popleft()[1]
-                self._samples.append((sample, size))
-                self._bytes += size
-            self._woken.set()
-        if session is self._channel.session:
-            self.closed = True
-        self._woken.set()
-
-    def monitor(self, keys: Iterable[str]) -> None:
-        """Keeps checking that the node reaches these keys, because missing events are not noticed otherwise."""
-        self._channel.pending.difference_update(self._monitored)
-        self._monitored = [self._channel.monitor(key) for key in keys]
-
-    def take(self, timeout: float) -> list[zenoh.Sample]:
-        """Returns the samples that have arrived. If there are none, waits for one, for `wake`, or for `timeout`."""
-        check_not_forked()
-        self._woken.wait(max(timeout, 0))
-        self._woken.clear()
-        with self._queueing:
-            samples, self._samples, self._bytes = self._samples, deque(), 0
-        return [sample for sample, _ in samples]
-
-    def wake(self) -> None:
-        self._woken.set()
-
-    def close(self) -> None:
-        """Takes no lock of this object, because the garbage collector may call it in any thread."""
-        self.closed = True
-        if _forked.is_set():
-            return
-        self._channel.cleanups.discard(self.close)
-        self._channel.subscriptions.discard(self)
-        self.monitor(())
-        with contextlib.suppress(IndexError, zenoh.ZError):  # It is closed already.
-            self._subscribers.pop().undeclare()  # type: ignore[no-untyped-call]
-
-
-def in_background(name: str, work: Callable[[], None]) -> None:
-    """Runs work that may wait for a silent node. Only the exit of the program waits for it."""
-    thread = threading.Thread(target=work, name=f"odgm-{name}", daemon=True)
-    _background.add(thread)
-    thread.start()
+    def _disconnect(self) -> None:
+        self._cancel.cancel()  # type: ignore[no-untyped-call]
+        if self._owned:
+            _close(self.session)
+            if self._lasting is not None and self._lasting is not self.session:
+                _close(self._lasting)
+        with self._changed:
+            self._changed.wait_for(lambda: not self._calls, _SHUTDOWN_TIMEOUT)
+        _open.discard(self)
+        _serving_tasks.discard(self)
 
 
 def _close(session: zenoh.Session) -> None:
@@ -289,9 +256,12 @@ def _close(session: zenoh.Session) -> None:
         session.close()  # type: ignore[no-untyped-call]
 
 
-_background: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 _open: weakref.WeakSet[Channel] = weakref.WeakSet()
 """A channel that nothing refers to is collected, and zenoh then closes its session."""
+_serving_tasks: set[Channel] = set()
+"""These are never collected, because that could close a session in one of its own callbacks."""
+_callbacks = zenoh.CancellationToken()
+"""Cancelled only at exit: zenoh then takes the GIL under a lock, for which `Session.is_closed` waits with the GIL."""
 _exiting = threading.Event()
 _has_used_zenoh, _forked = threading.Event(), threading.Event()
 
@@ -299,6 +269,10 @@ _has_used_zenoh, _forked = threading.Event(), threading.Event()
 def closed(message: str) -> BaseException:
     """The exception that ends a call when its grid closes. At exit, it ends a daemon thread without a traceback."""
     return SystemExit() if _exiting.is_set() and threading.current_thread().daemon else Closed(message)
+
+
+def is_forked() -> bool:
+    return _forked.is_set()
 
 
 def check_not_forked() -> None:
@@ -327,11 +301,10 @@ def _after_fork() -> None:
 def _close_all() -> None:
     _exiting.set()
     for channel in list(_open):
-        channel.close()
-    deadline = time.monotonic() + _EXIT_TIMEOUT
-    for thread in threading.enumerate():
-        if thread in _background and thread.is_alive():
-            thread.join(max(deadline - time.monotonic(), 0))
+        run(channel.close())
+    if _has_used_zenoh.is_set() and not _forked.is_set():
+        _callbacks.cancel()  # type: ignore[no-untyped-call]
+    join_threads(_EXIT_TIMEOUT)
 
 
 if hasattr(os, "register_at_fork"):

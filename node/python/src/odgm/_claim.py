@@ -3,21 +3,22 @@
 import contextlib
 import json
 import logging
-import threading
 import uuid
 import weakref
-from collections.abc import Iterator
-from typing import Any, NamedTuple, Self
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
 
 import zenoh
 
 from . import _decode, _encode, _transaction
 from ._attempt import Request
 from ._client import CLEANUP_TIMEOUT, Client
+from ._compat import Self
 from ._errors import Conflict, Error, InvalidParameter, Refused, Unsupported
 from ._grant import RETRY_PAUSE
 from ._transaction import Check, Delete, Step
 from ._values import Item
+from ._waiting import Mutex, Signal
 
 _MAX_REASON_BYTES = 4096
 _log = logging.getLogger("odgm")
@@ -41,39 +42,39 @@ class Held:
         self.revision: int = claimed["revision"]
         self.attempt: int = claimed.get("attempt", 1)
         self.incarnation = _decode.written(reply).incarnation
-        self.ended = threading.Event()
-        self._mutex = threading.RLock()
+        self.ended = Signal()
+        self._mutex = Mutex()
         self._renewing: str | None = None
         """The request id of a renewal whose outcome is unknown."""
 
-    @contextlib.contextmanager
-    def settled(self, timeout: float | None = None) -> Iterator[None]:
-        """Marks a block in which `revision` is known and no other thread changes it."""
+    @contextlib.asynccontextmanager
+    async def settled(self, timeout: float | None = None) -> AsyncIterator[None]:
+        """Marks a block in which `revision` is known and no other caller changes it."""
         self.client.channel.check_open()
-        with self._mutex:
+        async with self._mutex:
             if self._renewing is not None:
-                self.renew(timeout)
+                await self.renew(timeout)
             yield
 
-    def renew(self, timeout: float | None) -> None:
+    async def renew(self, timeout: float | None) -> None:
         was_settled, self._renewing = self._renewing is None, self._renewing or uuid.uuid4().hex
         try:
-            reply = self.send("/claim", timeout, op="touch", ttl=_encode.millis(self._ttl), rid=self._renewing)
+            reply = await self.send("/claim", timeout, op="touch", ttl=_encode.millis(self._ttl), rid=self._renewing)
         except Refused:
             if was_settled:
                 self._renewing = None
             raise
         self.revision, self._renewing = _decode.written(reply).revision, None
 
-    def keep(self) -> None:
+    async def keep(self) -> None:
         """Renews the claim after each third of its time to live, until it ends or that is refused."""
         # A request to a stalled node must leave time for another.
         pause, timeout = self._ttl / 3, min(self.client.attempt_timeout, self._ttl / 4)
-        while not self.ended.wait(min(pause, threading.TIMEOUT_MAX)):
+        while not await self.ended.wait(pause):
             try:
-                with self.settled(timeout):
+                async with self.settled(timeout):
                     if not self.ended.is_set():
-                        self.renew(timeout)
+                        await self.renew(timeout)
                 pause = self._ttl / 3
             except Error as error:
                 if not error.retry:
@@ -86,27 +87,30 @@ class Held:
         self.ended.set()
         self.client.channel.cleanups.discard(self.stop)
 
-    def give_back(self, reason: str | None, timeout: float | None) -> None:
+    async def give_back(self, reason: str | None, timeout: float | None) -> None:
         """Ends the claim, with a reason as a failed attempt. Earlier versions can only release it."""
         self.stop()
-        with self.settled(timeout):
+        await self.client.channel.shield(self._give_back(reason, timeout))
+
+    async def _give_back(self, reason: str | None, timeout: float | None) -> None:
+        async with self.settled(timeout):
             if reason is not None:
                 with contextlib.suppress(Unsupported, InvalidParameter):
-                    self.send("", timeout, reason.encode(errors="replace")[:_MAX_REASON_BYTES], op="fail")
+                    await self.send("", timeout, reason.encode(errors="replace")[:_MAX_REASON_BYTES], op="fail")
                     return
-            self.send("/claim", timeout, op="delete")
+            await self.send("/claim", timeout, op="delete")
 
-    def send(self, entry: str, timeout: float | None, payload: bytes | None = None, **given: str) -> zenoh.Sample:
+    async def send(self, entry: str, timeout: float | None, payload: bytes | None = None, **given: str) -> zenoh.Sample:
         parameters = {**given, "if_revision": self.revision, "incarnation": self.incarnation}
         request = Request(parameters, payload, is_urgent=given["op"] == "touch")
-        return self.client.command(self.collection, self.key, self.key + entry, request, timeout=timeout)
+        return await self.client.command(self.collection, self.key, self.key + entry, request, timeout=timeout)
 
 
 class Claim:
     """A claimed object. Its methods raise `Conflict` if the claim has expired or the object was changed.
 
-    A `with` block finishes the claim. If the block raises an exception, the attempt has failed; after
-    `KeyboardInterrupt` or `SystemExit`, the object is only released. Any thread may use a claim.
+    An `async with` block finishes the claim. If the block raises an exception, the attempt has failed; after
+    a cancellation, the object is only released. `finish`, `fail` and `release` continue if their caller is cancelled.
     """
 
     def __init__(self, held: Held, item: Item, *, renew: bool) -> None:
@@ -114,7 +118,7 @@ class Claim:
         """The object and its value."""
         self._held, self._has_ended = held, False
         if renew:
-            # The thread does not refer to this object, so a claim that is collected expires.
+            # The renewals do not refer to this object, so a claim that is collected expires.
             weakref.finalize(self, held.stop).atexit = False
             held.client.channel.cleanups.add(held.stop)
             held.client.channel.spawn("claim", held.keep)
@@ -133,51 +137,54 @@ class Claim:
         """Parses the value of the object as JSON."""
         return self.item.json()
 
-    def renew(self) -> None:
+    async def renew(self) -> None:
         """Restarts the time to live of the claim now, and thereby checks that it is still held."""
-        with self._held.settled():
-            self._held.renew(None)
+        async with self._held.settled():
+            await self._held.renew(None)
 
-    def finish(self, *steps: Step) -> None:
+    async def finish(self, *steps: Step) -> None:
         """Deletes the object. Of all callers that ever claim an object, this succeeds for one.
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
         """
+        await self._held.client.channel.shield(self._finish(steps))
+
+    async def _finish(self, steps: tuple[Step, ...]) -> None:
         held = self._held
-        with contextlib.ExitStack() as stack:
+        async with contextlib.AsyncExitStack() as stack:
             stack.callback(held.stop)
-            stack.enter_context(held.settled())
+            await stack.enter_async_context(held.settled())
             when, then = [Check(self.key, revision=held.revision)], [Delete(self.key), *steps]
             if not steps:
-                held.send("", None, op="delete")
-            elif not _transaction.run(held.client, held.collection, when, then, [], incarnation=held.incarnation):
+                await held.send("", None, op="delete")
+            elif not await _transaction.run(held.client, held.collection, when, then, [], incarnation=held.incarnation):
                 raise Conflict(f"the claim on {self.key} has expired, or the object was changed")
         self._has_ended = True
 
-    def release(self) -> None:
+    async def release(self) -> None:
         """Returns the object to its place in the queue at once. This does not count as an attempt."""
         self._has_ended = True
-        self._held.give_back(None, None)
+        await self._held.give_back(None, None)
 
-    def fail(self, reason: object = "") -> None:
+    async def fail(self, reason: object = "") -> None:
         """Reports that the attempt failed. The object returns after a delay, or is set aside."""
         self._has_ended = True
-        self._held.give_back(str(reason), None)
+        await self._held.give_back(str(reason), None)
 
     def __repr__(self) -> str:
         return f"<odgm.Claim of {self._held.collection}/{self.key}>"
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, raised: BaseException | None, *_: object) -> None:
         if self._has_ended:
             return
         if kind is None:
-            self.finish()
+            await self.finish()
             return
         try:
-            self._held.give_back(repr(raised) if issubclass(kind, Exception) else None, CLEANUP_TIMEOUT)
+            await self._held.give_back(repr(raised) if issubclass(kind, Exception) else None, CLEANUP_TIMEOUT)
         except Conflict:
             pass
         except Error as error:

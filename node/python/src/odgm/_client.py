@@ -5,7 +5,7 @@ import math
 import time
 import uuid
 import zlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 import zenoh
@@ -49,11 +49,11 @@ class Client:
     def start(self, key: str, request: Request, timeout: float) -> Attempt:
         return Attempt(self.channel, key, request, timeout, self.root_chunks)
 
-    def partitions(self, collection: str, max_age: float = math.inf) -> int:
+    async def partitions(self, collection: str, max_age: float = math.inf) -> int:
         """Returns the cached number of partitions, unless it is older than `max_age`."""
         is_recent = time.monotonic() - self._fetched.get(collection, 0) <= max_age
         known = self._partitions.get(collection) if is_recent else None
-        return known or self.fetch_partitions(collection)
+        return known or await self.fetch_partitions(collection)
 
     def partition_of(self, collection: str, object_id: str, partitions: int) -> int:
         """The metadata of the collection must have been fetched."""
@@ -65,18 +65,18 @@ class Client:
         first = pattern.partition("/")[0]
         return list(range(partitions)) if "*" in first else [self.partition_of(collection, first, partitions)]
 
-    def captures(self, collection: str, max_age: float = 5.0) -> list[Capture]:
-        self.partitions(collection, max_age)
+    async def captures(self, collection: str, max_age: float = 5.0) -> list[Capture]:
+        await self.partitions(collection, max_age)
         return self._captures[collection]
 
-    def fetch_partitions(self, collection: str) -> int:
+    async def fetch_partitions(self, collection: str) -> int:
         return self._remember(
-            collection, self.ask(lambda: f"{self.root}/@meta/{collection}", Request())
+            collection, await self.ask(f"{self.root}/@meta/{collection}", Request())
         )
 
-    def refresh(self, collection: str, timeout: float = _LOOKUP_TIMEOUT) -> None:
+    async def refresh(self, collection: str, timeout: float = _LOOKUP_TIMEOUT) -> None:
         """Makes one attempt to update the number of partitions. Raises `NoCollection`."""
-        attempt = self.start(
+        attempt = await self.start(
             f"{self.root}/@meta/{collection}", Request(), min(timeout, _LOOKUP_TIMEOUT)
         ).wait()
         if attempt.succeeded:
@@ -96,22 +96,16 @@ class Client:
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 
-    def key(
-        self, plane: str, collection: str, target: str | int, path: str = ""
-    ) -> str:
-        """Returns a key in the partition `target`, or in the partition of the object `target`."""
-        partition = (
-            target
-            if isinstance(target, int)
-            else self.partition_of(collection, target, self.partitions(collection))
-        )
-        return "/".join(
-            chunk
-            for chunk in (self.root, plane, collection, str(partition), path)
-            if chunk
-        )
+    def key(self, plane: str, collection: str, partition: int, path: str = "") -> str:
+        return "/".join(chunk for chunk in (self.root, plane, collection, str(partition), path) if chunk)
 
-    def command(
+    async def locate(self, plane: str, collection: str, target: str | int, path: str) -> str:
+        """Returns a key in the partition `target`, or in the partition of the object `target`."""
+        if isinstance(target, str):
+            target = self.partition_of(collection, target, await self.partitions(collection))
+        return self.key(plane, collection, target, path)
+
+    async def command(
         self,
         collection: str,
         target: str | int,
@@ -134,18 +128,19 @@ class Client:
                 "timeout": _encode.millis(attempt),
             },
         )
-        return self.ask(
-            lambda: self.key("@cmd", collection, target, path),
+        reply = await self.ask(
+            lambda: self.locate("@cmd", collection, target, path),
             request,
             collection,
             timeout=timeout + wait,
             attempt_timeout=attempt + wait,
             names_object=bool(path),
-        ).samples[0]
+        )
+        return reply.samples[0]
 
-    def ask(
+    async def ask(
         self,
-        locate: Callable[[], str],
+        target: str | Callable[[], Awaitable[str]],
         request: Request,
         collection: str | None = None,
         *,
@@ -153,16 +148,20 @@ class Client:
         attempt_timeout: float | None = None,
         names_object: bool = False,
     ) -> Attempt:
-        """Returns the attempt that succeeded. `locate` returns the key, which changes with the number of partitions."""
-        key = locate()
-        self.permissions.check("query", key)
+        """Returns the attempt that succeeded. `target` is a function if the key depends on the partitions."""
+
+        async def locate() -> str:
+            return target if isinstance(target, str) else await target()
+
+        key = await locate()
+        await self.permissions.check("query", key)
         timeout = self.timeout if timeout is None else timeout
         if request.rid is not None:
             timeout = min(timeout, self.retry_window)
         retry = Retry(key, request.rid, timeout)
         while True:
             left = retry.deadline - time.monotonic()
-            attempt = self.start(
+            attempt = await self.start(
                 key, request, min(attempt_timeout or self.attempt_timeout, left)
             ).wait()
             if attempt.succeeded:
@@ -170,25 +169,25 @@ class Client:
             refusal = attempt.refusal
             if refusal is None:
                 retry.unanswered()
-                refusal = self._explain_silence(key, collection, retry.deadline)
+                refusal = await self._explain_silence(key, collection, retry.deadline)
             elif isinstance(refusal, WrongPartition) and collection is not None:
-                self.refresh(collection)
+                await self.refresh(collection)
                 # For a key with an object, the metadata may only be older or newer than the reply.
-                if names_object or locate() != key:
+                if names_object or await locate() != key:
                     refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
                     refusal.retry = True
-            self.channel.sleep(retry.after(refusal))
-            key = locate()
+            await self.channel.sleep(retry.after(refusal))
+            key = await locate()
 
-    def _explain_silence(
+    async def _explain_silence(
         self, key: str, collection: str | None, deadline: float
     ) -> Error | None:
         """Returns the reason why a request got no reply, if it is forbidden or its collection is gone."""
         try:
             if deadline > time.monotonic():
-                self.permissions.recheck("query", key, deadline - time.monotonic())
+                await self.permissions.recheck("query", key, deadline - time.monotonic())
             if collection is not None and deadline > time.monotonic():
-                self.refresh(collection, deadline - time.monotonic())
+                await self.refresh(collection, deadline - time.monotonic())
         except (Forbidden, NoCollection) as refusal:
             return refusal
         return None

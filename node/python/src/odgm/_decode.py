@@ -3,15 +3,15 @@
 import json
 import struct
 import uuid
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import zenoh
 
 from ._values import Event, Item, Source, Written
 
-_EPOCH = datetime.fromtimestamp(0, UTC)
-_LATEST = datetime.max.replace(tzinfo=UTC) - _EPOCH
+_EPOCH = datetime.fromtimestamp(0, timezone.utc)
+_LATEST = datetime.max.replace(tzinfo=timezone.utc) - _EPOCH
 _ATTACHMENT = struct.Struct("<xQQQQx16s")
 _CHANGE = struct.Struct("<QQQQQ?")
 

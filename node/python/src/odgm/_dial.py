@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 import zenoh
 
-from ._channel import in_background
+from ._background import in_background
 from ._errors import ConnectError, Error
 
 Opener: TypeAlias = Callable[[list[str]], zenoh.Session]

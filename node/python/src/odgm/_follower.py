@@ -4,11 +4,13 @@ import contextlib
 import math
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+
+import zenoh
 
 from . import _decode, _encode
 from ._attempt import Attempt, Request
-from ._channel import MAX_EVENT_BYTES, Subscription
+from ._background import off_loop
 from ._client import Client
 from ._errors import (
     Closed,
@@ -18,19 +20,26 @@ from ._errors import (
     NoCollection,
     OutcomeUnknown,
 )
+from ._subscription import MAX_EVENT_BYTES, Subscription
 from ._track import Mark, Phase, Place, Ready, Track
 from ._values import Event
+from ._waiting import yield_to_loop
 
 _MAX_REQUESTS = 8
 _MONITORED = 3
 """Number of partitions for which the node is checked. Consecutive partitions usually have different serving nodes."""
 _RETRY_PAUSE = 0.2
+_BURST = 256
+"""Number of events after which other tasks may run."""
 _POLL = 0.001, 0.02
 """Bounds of the interval at which requests in flight are polled."""
 
 
 class Follower:
-    """The engine of watches and caches. It works only inside `step`, which one thread calls at a time."""
+    """The engine of watches and caches. It works only inside `step`, which has one caller at a time.
+
+    Its state is consistent at every `await`, so a cancelled `step` loses nothing.
+    """
 
     def __init__(
         self,
@@ -41,14 +50,14 @@ class Follower:
         lists: bool,
         interval: float,
     ) -> None:
-        """With `lists`, it starts with a list, and lists again if changes are lost. Call `start` next."""
+        """With `lists`, it starts with a list, and lists again if changes are lost. Call `opening` next."""
         self._client, self._collection, self._pattern = (
             client,
             collection,
             _encode.pattern(pattern),
         )
         self._lists, self._interval = lists, interval
-        self.partitions = client.fetch_partitions(collection)
+        self.partitions = 0
         self._events_key = f"{client.root}/@ev/{collection}/*/{self._pattern}"
         self._ready: Ready = deque()
         self._tracks: dict[int, Track] = {}
@@ -63,14 +72,25 @@ class Follower:
         self._has_from_now = True
         self._explained = -math.inf
         self._missing = 0
-        client.permissions.check("subscribe", self._events_key)
-        if lists:
-            first = self._client.partitions_of(self._collection, self._pattern, self.partitions)[0]
-            client.permissions.check(
-                "query", client.key("", collection, first, self._pattern)
-            )
-        # Subscribe first, so that the changes that a list or replay misses arrive as events.
+        self._arrived: deque[zenoh.Sample] = deque()
         self._subscription = Subscription(client.channel, self._events_key)
+
+    @contextlib.asynccontextmanager
+    async def opening(self) -> AsyncIterator[None]:
+        """Subscribes, and closes the follower unless the block succeeds. The block must call `start`."""
+        client, collection = self._client, self._collection
+        try:
+            self.partitions = await client.fetch_partitions(collection)
+            await client.permissions.check("subscribe", self._events_key)
+            if self._lists:
+                first = client.partitions_of(collection, self._pattern, self.partitions)[0]
+                await client.permissions.check("query", client.key("", collection, first, self._pattern))
+            # Subscribe first, so that the changes that a list or replay misses arrive as events.
+            await off_loop("subscribe", self._subscription.declare)
+            yield
+        except BaseException:
+            self.close()
+            raise
 
     def start(self, places: Mapping[int, Place] | None = None) -> None:
         partitions = self._client.partitions_of(self._collection, self._pattern, self.partitions)
@@ -94,10 +114,10 @@ class Follower:
             for track in self._tracks.values():
                 track.start_list()
 
-    def wait_until_placed(self) -> None:
+    async def wait_until_placed(self) -> None:
         """Fixes the position of a watch from now in every partition, without consuming an event."""
         while any(track.phase is Phase.UNPLACED for track in self._tracks.values()):
-            self._poll(math.inf)
+            await self._poll(math.inf)
             if self._lost is not None:
                 raise self._lost
         for mark in reversed(self._ready):
@@ -122,12 +142,14 @@ class Follower:
     def close(self) -> None:
         self._subscription.close()
 
-    def step(self, deadline: float | None = None) -> Event | None:
+    async def step(self, deadline: float | None = None) -> Event | None:
         """Returns the next event, or `None` at the deadline; without one, when `synced` or `places` may have changed.
 
         Can be called again after an error. Raises `OutcomeUnknown` if a partition fails for the client's timeout.
         """
         has_polled = False
+        if len(self._ready) % _BURST == _BURST - 1:
+            await yield_to_loop()
         while True:
             if self.closed:
                 self._client.channel.check_open()
@@ -153,7 +175,8 @@ class Follower:
             ):
                 self._has_progress = False
                 return None
-            self._poll(math.inf if deadline is None else deadline)
+            await self._poll(math.inf if deadline is None else deadline)
+            await yield_to_loop()
             has_polled = True
 
     def _apply_marks(self) -> None:
@@ -166,10 +189,17 @@ class Follower:
                 )
                 self._has_progress = True
 
-    def _poll(self, deadline: float) -> None:
+    async def _poll(self, deadline: float) -> None:
         wake = min(self._send_due_requests(), deadline)
-        for sample in self._subscription.take(wake - time.monotonic()):
-            event = _decode.event(sample, self._client.root_chunks + 2, "live")
+        # Otherwise, a caller that is always cancelled during the wait would never see a reply.
+        if any(attempt.poll() for _, attempt in self._requests.values()):
+            wake = -math.inf
+        if not self._arrived:
+            self._arrived += await self._subscription.take(wake - time.monotonic())
+        while self._arrived:
+            if len(self._arrived) % _BURST == 0:
+                await yield_to_loop()
+            event = _decode.event(self._arrived.popleft(), self._client.root_chunks + 2, "live")
             if self._lost is None and (track := self._tracks.get(event.partition)):
                 if track.went_back(event):
                     self._recover(
@@ -187,7 +217,7 @@ class Follower:
                 and request[1].poll()
             ):
                 del self._requests[partition]
-                self._finish(self._tracks[partition], request[1])
+                await self._finish(self._tracks[partition], request[1])
 
     def _send_due_requests(self) -> float:
         """Sends the most overdue requests, and returns when to poll again."""
@@ -230,7 +260,7 @@ class Follower:
             key, Request(parameters | {"end": True}), self._client.timeout
         )
 
-    def _finish(self, track: Track, attempt: Attempt) -> None:
+    async def _finish(self, track: Track, attempt: Attempt) -> None:
         if attempt.succeeded and attempt.end["partitions"] == self.partitions:
             self._missing = 0
             samples = attempt.samples if track.phase is Phase.LISTING else []
@@ -240,7 +270,7 @@ class Follower:
             ]
             track.replied(listed or attempt.changes, attempt.end)
         elif attempt.succeeded:
-            self._recreated(attempt.end["partitions"])
+            await self._recreated(attempt.end["partitions"])
         elif isinstance(attempt.refusal, Compacted):
             self._recover(track, attempt.refusal)
         elif (
@@ -252,22 +282,22 @@ class Follower:
         else:
             track.failed(time.monotonic() + _RETRY_PAUSE)
             try:
-                self._check_failure(track, attempt)
+                await self._check_failure(track, attempt)
             except Error:
                 track.lose_sync()
                 raise
 
-    def _check_failure(self, track: Track, attempt: Attempt) -> None:
+    async def _check_failure(self, track: Track, attempt: Attempt) -> None:
         """Raises the cause of a failed request, unless the failure is temporary and recent."""
         refusal, now = attempt.refusal, time.monotonic()
         is_final = refusal is not None and not refusal.retry
         if is_final or (refusal is None and now >= self._explained + _RETRY_PAUSE):
-            self._explain_silence(attempt.key)
+            await self._explain_silence(attempt.key)
             self._explained = time.monotonic()
             if (
-                partitions := self._client.partitions(self._collection)
+                partitions := await self._client.partitions(self._collection)
             ) != self.partitions:
-                return self._recreated(partitions)
+                return await self._recreated(partitions)
         if refusal is not None and is_final:
             raise refusal
         if (
@@ -280,10 +310,10 @@ class Follower:
             )
         return None
 
-    def _explain_silence(self, key: str) -> None:
-        self._client.permissions.recheck("query", key)
+    async def _explain_silence(self, key: str) -> None:
+        await self._client.permissions.recheck("query", key)
         try:
-            self._client.refresh(self._collection)
+            await self._client.refresh(self._collection)
         except NoCollection:
             # A node may not know a new collection yet.
             self._missing += 1
@@ -295,7 +325,7 @@ class Follower:
         if not track.recover(loss.details):
             self._lost = loss
 
-    def _recreated(self, partitions: int) -> None:
+    async def _recreated(self, partitions: int) -> None:
         """Starts again in a new layout of the collection, in which keys belong to other partitions."""
         if not self._lists:
             self._lost = Compacted(
@@ -303,9 +333,9 @@ class Follower:
             )
             return
         known = [pair for track in self._tracks.values() for pair in track.known_keys()]
-        self.partitions = partitions
         with contextlib.suppress(NoCollection):
-            self._client.refresh(self._collection)
+            await self._client.refresh(self._collection)
+        self.partitions = partitions
         self.start()
         for key, version in known:
             owner = self._client.partition_of(self._collection, key.partition("/")[0], partitions)

@@ -4,7 +4,6 @@ A node starts the time to live after it receives a request. The client counts fr
 up a tenth earlier, so it never believes that it holds a lock that has expired.
 """
 
-import threading
 from dataclasses import dataclass
 
 import zenoh
@@ -13,6 +12,7 @@ from . import _decode, _encode, _uptime
 from ._attempt import Request
 from ._client import CLEANUP_TIMEOUT, Client
 from ._errors import Compacted, Conflict, Error
+from ._waiting import Signal
 
 RETRY_PAUSE = 0.05
 
@@ -26,10 +26,10 @@ class Target:
     name: str
     ttl: float
 
-    def send(
+    async def send(
         self, request: Request, *, wait: float = 0, timeout: float | None = None
     ) -> zenoh.Sample:
-        return self.client.command(
+        return await self.client.command(
             self.collection, self.name, self.name, request, wait=wait, timeout=timeout
         )
 
@@ -43,7 +43,7 @@ class Grant:
             int(reply.payload.to_bytes()),
             _decode.written(reply).incarnation,
         )
-        self._ended = threading.Event()
+        self._ended = Signal()
         self.is_released = False
         self._is_lost = False
 
@@ -59,16 +59,16 @@ class Grant:
             self._is_lost = True
         return self._is_lost
 
-    def wait_until_ended(self, deadline: float) -> None:
+    async def wait_until_ended(self, deadline: float) -> None:
         while not (self.is_lost or self.is_released) and _uptime.now() < deadline:
-            _uptime.wait(self._ended, min(deadline, self._held_until()))
+            await _uptime.wait(self._ended, min(deadline, self._held_until()))
 
-    def keep(self) -> None:
+    async def keep(self) -> None:
         """Renews the lock after each third of its time to live, until it is released or may be lost."""
         ttl = self._target.ttl
         try:
             due = self._sent + ttl / 3
-            while not _uptime.wait(self._ended, due) and not self.is_lost:
+            while not await _uptime.wait(self._ended, due) and not self.is_lost:
                 sent = _uptime.now()
                 # A request to a stalled node must leave time for another.
                 timeout = min(
@@ -77,7 +77,7 @@ class Grant:
                     self._held_until() - sent,
                 )
                 try:
-                    self._send({"op": "touch", "ttl": _encode.millis(ttl)}, timeout)
+                    await self._send({"op": "touch", "ttl": _encode.millis(ttl)}, timeout)
                 except Error as error:
                     if not error.retry:
                         return
@@ -88,21 +88,25 @@ class Grant:
         finally:
             self._ended.set()
 
-    def release(self, timeout: float | None) -> None:
+    def end(self) -> None:
+        """Stops holding the lock, without a request."""
         self._is_lost, self.is_released = self.is_lost, True
         self._ended.set()
+
+    async def release(self, timeout: float | None) -> None:
+        self.end()
         try:
-            self._send({"op": "delete"}, timeout)
+            await self._send({"op": "delete"}, timeout)
         except (Conflict, Compacted):
             self._is_lost = True
 
-    def abandon(self) -> None:
+    async def abandon(self) -> None:
         """Releases the lock because the grid is closing, which its holder sees as a loss."""
         self._is_lost = True
-        self.release(CLEANUP_TIMEOUT)
+        await self.release(CLEANUP_TIMEOUT)
 
-    def _send(self, parameters: dict[str, object], timeout: float | None) -> None:
+    async def _send(self, parameters: dict[str, object], timeout: float | None) -> None:
         condition = {"if_created": self.token, "incarnation": self.incarnation}
         # A renewal must not wait behind large values. A release must not overtake the writes of the holder.
         request = Request(parameters | condition, is_urgent=parameters["op"] == "touch")
-        self._target.send(request, timeout=timeout)
+        await self._target.send(request, timeout=timeout)

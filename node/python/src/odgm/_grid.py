@@ -4,22 +4,27 @@ import contextlib
 import json
 import os
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import Any, Literal, Self
+from functools import partial
+from typing import Any, Literal
 
 import zenoh
 
 from . import _encode, _session
 from ._attempt import Request
+from ._background import off_loop
 from ._channel import Channel, start_using_zenoh
 from ._client import MAX_TIMEOUT, Client
 from ._collection import Collection
+from ._compat import Self
 from ._errors import Exists, InvalidKey, InvalidParameter, NoCollection
 from ._lock import Lock
 from ._monitor import open_channel
+from ._opening import Opening
 from ._session import File
 from ._values import Duration, Json, Value
+from ._waiting import is_blocking, run
 
 _ADMIN_ATTEMPT_TIMEOUT = 10.0
 """Some administrative requests reply only after the nodes have applied the change, which takes seconds."""
@@ -37,21 +42,8 @@ def connect(
     timeout: Duration = 10,
     attempt_timeout: Duration = 3,
     zenoh_config: Mapping[str, Json] | None = None,
-) -> "Grid":
-    """Connects to a cluster. The grid moves to another endpoint when its node cannot serve it.
-
-    An omitted endpoint or credential is taken from the same `ODGM_` variable as in the command line.
-
-    Args:
-        endpoints: Such as `"a:7447,b:7447"` or `["tls/a:7447"]`; by default `127.0.0.1:7447`. An open zenoh session
-            is used as it is, and is not closed with the grid.
-        root: The `cluster.root` of the nodes.
-        cacert: PEM file with the authorities that signed the certificates of the nodes.
-        cert: PEM file with the client certificate, whose private key is in the file `key`.
-        timeout: Limit of each request, including its retries. A write is retried for at most 45 s by default.
-        attempt_timeout: Limit of one attempt. Raise it for large values on slow links.
-        zenoh_config: Further zenoh settings, such as `{"transport/link/tx/lease": 3000}`.
-    """
+) -> Opening["Grid"]:
+    """Connects to a cluster. Use `await` or `async with`. `odgm.connect` describes the arguments."""
     start_using_zenoh()
     root = _encode.key_expression(root, "root")
     if "*" in root:
@@ -72,7 +64,7 @@ def connect(
             raise InvalidParameter(
                 "credentials and zenoh_config cannot be applied to an open session"
             )
-        return Grid(Client(Channel(endpoints, owned=False), root, timeout, attempt))
+        return Opening(_open(partial(Channel, endpoints, owned=False), root, timeout, attempt))
     if endpoints is None:
         endpoints = os.environ.get("ODGM_CONNECT") or "127.0.0.1:7447"
     settings = {
@@ -80,26 +72,32 @@ def connect(
         **(zenoh_config or {}),
     }
     listed = _session.endpoints(endpoints)
+    return Opening(_open(partial(_dial, listed, settings, root, attempt), root, timeout, attempt))
+
+
+def _dial(endpoints: list[str], settings: Mapping[str, Any], root: str, timeout: float) -> Channel:
     # A peer connects to all its endpoints, and a session with a fixed id cannot be opened twice.
-    if len(listed) == 1 or settings.get("mode", "client") != "client" or "id" in settings:
-        channel = Channel(_session.open_session(listed, settings, attempt), owned=True)
-    else:
-        channel = open_channel(lambda to: _session.open_session(to, settings, attempt), listed, root)
-    return Grid(Client(channel, root, timeout, attempt))
+    if len(endpoints) == 1 or settings.get("mode", "client") != "client" or "id" in settings:
+        return Channel(_session.open_session(endpoints, settings, timeout), owned=True)
+    return open_channel(lambda to: _session.open_session(to, settings, timeout), endpoints, root)
+
+
+async def _open(dial: Callable[[], Channel], root: str, timeout: float, attempt_timeout: float) -> "Grid":
+    channel = await off_loop("connect", dial, undo=lambda channel: run(channel.close()))
+    if not is_blocking():
+        channel.serve_tasks()
+    return Grid(Client(channel, root, timeout, attempt_timeout))
 
 
 class Grid:
-    """A connection to a cluster, as returned by `connect`. Any thread may use it, but no forked process."""
+    """A connection to a cluster, as returned by `connect`. It belongs to one event loop."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     @property
     def session(self) -> zenoh.Session:
-        """The zenoh session, for example to publish or get captured keys.
-
-        With several endpoints, the first use opens a separate session, which only zenoh moves to another node.
-        """
+        """The zenoh session, whose calls block. With several endpoints, the first use opens it, and blocks too."""
         return self._client.channel.lasting_session()
 
     def collection(self, name: str) -> Collection:
@@ -120,7 +118,7 @@ class Grid:
             raise InvalidKey(f"invalid lock {path!r:.80}: must be COLLECTION/NAME")
         return self.collection(collection).lock(name, ttl=ttl, holder=holder, wait=wait)
 
-    def create_collection(
+    async def create_collection(
         self,
         name: str,
         *,
@@ -132,15 +130,7 @@ class Grid:
         exist_ok: bool = False,
         **description: Json,
     ) -> Collection:
-        """Creates a collection.
-
-        Args:
-            indexes: Names with their JSON pointers, such as `{"battery": "/battery"}`, or a list of descriptions.
-            capture: Key expressions whose puts and deletes are stored, such as `"fleet/**"`, or descriptions such as
-                `{"keys": "fleet/**", "object_chunks": 2, "ttl": 3600}`.
-            exist_ok: Returns an existing collection as it is, instead of raising `Exists`.
-            description: Further fields of the description, such as `partition_by`, `events` and `limits`.
-        """
+        """Creates a collection."""
         collection = self.collection(name)
         if isinstance(indexes, Mapping):
             indexes = [
@@ -157,16 +147,16 @@ class Grid:
         }
         body = {field: value for field, value in fields.items() if value is not None}
         with contextlib.suppress(*[Exists] if exist_ok else []):
-            self.admin(f"collections/{name}", "create", body)
+            await self.admin(f"collections/{name}", "create", body)
         self._client.forget(name)
         return collection
 
-    def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
+    async def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
         """Deletes a collection with all its objects."""
         with contextlib.suppress(*[NoCollection] if missing_ok else []):
-            self.admin(f"collections/{_encode.collection_name(name)}", "delete")
+            await self.admin(f"collections/{_encode.collection_name(name)}", "delete")
 
-    def admin(
+    async def admin(
         self,
         path: str,
         op: str | None = None,
@@ -179,22 +169,22 @@ class Grid:
         rid = None if op in (None, "list", "status") else uuid.uuid4().hex
         payload = None if body is None else _encode.to_json(body).encode()
         request = Request({"op": op, "rid": rid, **parameters}, payload)
-        reply = client.ask(
-            lambda: key,
+        reply = await client.ask(
+            key,
             request,
             attempt_timeout=max(client.attempt_timeout, _ADMIN_ATTEMPT_TIMEOUT),
         )
         return json.loads(reply.samples[0].payload.to_bytes())
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Releases the locks, ends the watches and caches, and closes the session. Runs at exit if it is omitted."""
-        self._client.channel.close()
+        await self._client.channel.close()
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
 
 def _capture(capture: str | Mapping[str, Any]) -> dict[str, Any]:

@@ -1,8 +1,8 @@
 """Lists and aggregates over all partitions, page by page."""
 
 import heapq
-import itertools
-from collections.abc import Iterable, Iterator, Mapping
+import math
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypedDict
 
@@ -15,6 +15,7 @@ from ._values import Event, Item, key_order
 Scalar: TypeAlias = str | int | float | bool | None
 Where: TypeAlias = Iterable[tuple[str, str, Scalar]]
 """Conditions such as `[("/battery", "<", 20), ("/status", "==", "idle")]`, all of which must hold."""
+_Ranked: TypeAlias = tuple[tuple[Any, ...], Item]
 
 PAGE = 1000
 """Default and maximum number of keys or changes in a page."""
@@ -71,23 +72,33 @@ class Listing:
             _encode.pattern(pattern),
         )
         self._parameters = _parameters(selection)
+        self._count = 0
+        self._partitions: list[int] = []
+
+    async def start(self) -> None:
         # A cached number would omit partitions if the collection was repartitioned.
-        self._count = client.fetch_partitions(collection)
-        self._parameters["partition_by"] = client.separators[collection]
-        self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
+        if not self._count:
+            await self._follow_repartition()
+            self._parameters["partition_by"] = self._client.separators[self._collection]
 
     def items(
         self, limit: int | None, page_size: int, *, keys_only: bool
-    ) -> Iterator[Item]:
+    ) -> AsyncIterator[Item]:
         if not 1 <= page_size <= PAGE:
             raise InvalidParameter(f"page_size must be 1 to {PAGE}, not {page_size}")
         if limit is not None and limit < 0:
             raise InvalidParameter(f"limit must be 0 or more, not {limit}")
         size = min(page_size, limit or page_size)
         listed = self._in_index_order if "index" in self._parameters else self._in_turn
-        return itertools.islice(listed(size, keys_only), limit)
+        return self._first(listed(size, keys_only), math.inf if limit is None else limit)
 
-    def _in_turn(self, size: int, keys_only: bool) -> Iterator[Item]:
+    async def _first(self, items: AsyncIterator[Item], limit: float) -> AsyncIterator[Item]:
+        await self.start()
+        while limit > 0 and (item := await anext(items, None)) is not None:
+            limit -= 1
+            yield item
+
+    async def _in_turn(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
         returned: list[tuple[int, tuple[int, tuple[str, str]]]] = []
         """For each earlier layout: its number of partitions, and the partition and the key that were reached."""
         while True:
@@ -95,7 +106,7 @@ class Listing:
             try:
                 for partition in self._partitions:
                     reached = (partition, ("", ""))
-                    for page in self._pages(
+                    async for page in self._pages(
                         partition, {"limit": size, "keys": keys_only}
                     ):
                         for item in self._items(page):
@@ -109,9 +120,9 @@ class Listing:
                 return
             except WrongPartition:
                 returned.append((self._count, reached))
-                self._follow_repartition()
+                await self._follow_repartition()
 
-    def _in_index_order(self, size: int, keys_only: bool) -> Iterator[Item]:
+    async def _in_index_order(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
         last: tuple[Any, ...] = ()
         while True:
             # The merge holds one page of each partition.
@@ -119,23 +130,23 @@ class Listing:
             parameters = {"limit": share, "keys": keys_only}
             runs = [self._indexed(number, parameters) for number in self._partitions]
             try:
-                for position, item in heapq.merge(*runs, key=lambda pair: pair[0]):
+                async for position, item in _merge(runs):
                     if position > last:
                         last = position
                         yield item
                 return
             except WrongPartition:
-                self._follow_repartition()
+                await self._follow_repartition()
 
-    def _follow_repartition(self) -> None:
+    async def _follow_repartition(self) -> None:
         """Adopts the present number of partitions. While the nodes switch, it may not have changed yet."""
-        self._count = self._client.fetch_partitions(self._collection)
+        self._count = await self._client.fetch_partitions(self._collection)
         self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
 
-    def _indexed(
+    async def _indexed(
         self, partition: int, parameters: Mapping[str, object]
-    ) -> Iterator[tuple[tuple[Any, ...], Item]]:
-        for page in self._pages(partition, {**parameters, "indexed": True}):
+    ) -> AsyncIterator[_Ranked]:
+        async for page in self._pages(partition, {**parameters, "indexed": True}):
             for value, item in zip(page.end["indexed"], self._items(page), strict=True):
                 yield (_index_order(value), key_order(item)), item
 
@@ -145,7 +156,8 @@ class Listing:
             for sample in page.samples
         )
 
-    def totals(self, pointers: Mapping[str, str | None]) -> Totals:
+    async def totals(self, pointers: Mapping[str, str | None]) -> Totals:
+        await self.start()
         parameters: dict[str, object] = {"count": True, **pointers}
         if "where" in self._parameters or any(
             pointer is not None for pointer in pointers.values()
@@ -157,11 +169,11 @@ class Listing:
                 ends = [
                     page.end
                     for partition in self._partitions
-                    for page in self._pages(partition, parameters)
+                    async for page in self._pages(partition, parameters)
                 ]
                 break
             except WrongPartition:
-                self._follow_repartition()
+                await self._follow_repartition()
         sums = [end.get("sum", 0) for end in ends]
         if None in sums:
             raise OverflowError(
@@ -178,12 +190,13 @@ class Listing:
             ),
         )
 
-    def history(self) -> list[Event]:
+    async def history(self) -> list[Event]:
         """Returns the retained changes. The pattern must name one object."""
+        await self.start()
         changes: list[Event] = []
         position: dict[str, object] = {}
         while True:
-            page = self._page(
+            page = await self._page(
                 "@ev", self._partitions[0], {"pack": True, "limit": PAGE, **position}
             )
             changes += page.changes
@@ -194,25 +207,25 @@ class Listing:
                 "incarnation": page.end["incarnation"],
             }
 
-    def _pages(
+    async def _pages(
         self, partition: int, parameters: Mapping[str, object]
-    ) -> Iterator[Attempt]:
+    ) -> AsyncIterator[Attempt]:
         cursor = None
         while True:
-            page = self._page(
+            page = await self._page(
                 "", partition, {**self._parameters, **parameters, "cursor": cursor}
             )
             yield page
             if (cursor := page.end.get("next")) is None:
                 return
 
-    def _page(
+    async def _page(
         self, plane: str, partition: int, parameters: Mapping[str, object]
     ) -> Attempt:
         client = self._client
 
-        def locate() -> str:
-            if client.partitions(self._collection) != self._count:
+        async def locate() -> str:
+            if await client.partitions(self._collection) != self._count:
                 raise WrongPartition(f"collection {self._collection} was repartitioned")
             return client.key(plane, self._collection, partition, self._pattern)
 
@@ -220,12 +233,28 @@ class Listing:
             {**parameters, "end": True, "timeout": _encode.millis(client.timeout)}
         )
         # A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
-        page = client.ask(
+        page = await client.ask(
             locate, request, self._collection, attempt_timeout=client.timeout
         )
         if page.end["partitions"] != self._count:
             raise WrongPartition(f"collection {self._collection} was repartitioned")
         return page
+
+
+async def _merge(runs: list[AsyncIterator[_Ranked]]) -> AsyncIterator[_Ranked]:
+    """Merges sorted runs."""
+    heads: list[tuple[tuple[Any, ...], int, Item]] = []
+
+    async def advance(number: int) -> None:
+        if (head := await anext(runs[number], None)) is not None:
+            heapq.heappush(heads, (head[0], number, head[1]))
+
+    for number in range(len(runs)):
+        await advance(number)
+    while heads:
+        position, number, item = heapq.heappop(heads)
+        yield position, item
+        await advance(number)
 
 
 def _parameters(selection: Selection) -> dict[str, object]:

@@ -4,12 +4,12 @@ import contextlib
 import logging
 import threading
 import uuid
-from typing import Self
 
 from . import _encode, _uptime
 from ._attempt import Request
 from ._channel import closed
 from ._client import CLEANUP_TIMEOUT, Client
+from ._compat import Self
 from ._errors import (
     Conflict,
     Error,
@@ -21,7 +21,9 @@ from ._errors import (
     Refused,
 )
 from ._grant import RETRY_PAUSE, Grant, Target
+from ._interrupt import Interrupt
 from ._values import Duration, Value
+from ._waiting import Signal
 
 _WAITS = 0.25, 5.0
 """Bounds of the time that one request waits in the queue. A caller that dies keeps its place that much longer."""
@@ -39,9 +41,9 @@ class _Contender:
     def __init__(self, target: Target, holder: tuple[bytes, str]) -> None:
         self._target, self._holder, self._rid = target, holder, uuid.uuid4().hex
         self.has_left = self._has_asked = False
-        self.ended = threading.Event()
+        self.ended = Signal()
 
-    def acquire(self, deadline: float) -> Grant:
+    async def acquire(self, deadline: float) -> Grant:
         ttl, is_queued, late_grants = self._target.ttl, False, 0
         while not (self.has_left or self._target.client.channel.is_closing):
             sent, self._has_asked = _uptime.now(), True
@@ -50,7 +52,7 @@ class _Contender:
                 max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3
             )
             try:
-                grant = self._request(wait, None)
+                grant = await self._request(wait, None)
             except (
                 Conflict
             ):  # The lock was granted and has expired, but the reply was lost.
@@ -64,48 +66,50 @@ class _Contender:
                     _log.warning("lock is waiting for the cluster: %s", error)
                 is_queued, late_grants = True, 0
                 if not isinstance(error, Locked):
-                    self._target.client.channel.sleep(RETRY_PAUSE)
+                    await self._target.client.channel.sleep(RETRY_PAUSE)
             else:
                 if (took := _uptime.now() - sent) < ttl / 2:
                     return grant
                 # The time of the grant is unknown. A repeat renews the lock.
                 late_grants += 1
                 if late_grants > _MAX_LATE_GRANTS:
-                    self.leave()
+                    await self.leave()
                     raise InvalidParameter(
                         f"a ttl of {ttl} s is too short: the request took {took:.3f} s"
                     )
         raise closed(_CANCELLED)
 
-    def leave(self) -> None:
+    async def leave(self) -> None:
         """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
         self.has_left = True
         if self._has_asked:
             with contextlib.suppress(Error):
-                self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
+                grant = await self._request(0, CLEANUP_TIMEOUT)
+                await grant.release(CLEANUP_TIMEOUT)
 
-    def dismiss(self) -> None:
-        """Leaves, and waits for the waiting thread to end, because its last request may reach the node later."""
+    async def dismiss(self) -> None:
+        """Leaves, and waits for the waiting caller to end, because its last request may reach the node later."""
         deadline = _uptime.now() + CLEANUP_TIMEOUT
-        self.leave()
-        while not self.ended.wait(RETRY_PAUSE) and _uptime.now() < deadline:
-            self.leave()
+        await self.leave()
+        while not await self.ended.wait(RETRY_PAUSE) and _uptime.now() < deadline:
+            await self.leave()
 
-    def _request(self, wait: float, timeout: float | None) -> Grant:
+    async def _request(self, wait: float, timeout: float | None) -> Grant:
         ttl, sent = _encode.millis(self._target.ttl), _uptime.now()
         request = Request(
             {"op": "lock", "ttl": ttl, "wait": _encode.millis(wait), "rid": self._rid},
             *self._holder,
         )
         return Grant(
-            self._target, self._target.send(request, wait=wait, timeout=timeout), sent
+            self._target, await self._target.send(request, wait=wait, timeout=timeout), sent
         )
 
 
 class Lock:
     """A lock that callers get in the order of their requests. See `Collection.lock`.
 
-    It is not reentrant. Each thread needs its own `Lock` object.
+    It is not reentrant. Each task needs its own `Lock` object. A cancelled `acquire` leaves the queue. If the lock is
+    lost, its `async with` block is cancelled and raises `LockLost`.
     """
 
     def __init__(
@@ -152,14 +156,14 @@ class Lock:
         """Whether a renewal was refused, or none succeeded in time. In the second case, a tenth of the ttl remains."""
         return self._grant is not None and self._grant.is_lost
 
-    def wait_lost(self, timeout: Duration | None = None) -> bool:
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is lost or released, or until `timeout` has passed. Returns `lost`."""
-        self._granted().wait_until_ended(
+        await self._granted().wait_until_ended(
             _uptime.now() + _encode.limit(timeout, "timeout")
         )
         return self.lost
 
-    def acquire(self) -> Self:
+    async def acquire(self) -> Self:
         """Waits for the lock, and starts renewing it. Raises `Locked` after `wait`, `Closed` after `release`."""
         if not self._in_use.acquire(blocking=False):
             raise RuntimeError(
@@ -172,7 +176,7 @@ class Lock:
         try:
             self._contender = contender
             channel.cleanups.add(contender.dismiss)
-            grant = contender.acquire(_uptime.now() + self._wait)
+            grant = await contender.acquire(_uptime.now() + self._wait)
             with self._mutex:
                 if contender.has_left:
                     raise closed(_CANCELLED)
@@ -182,46 +186,52 @@ class Lock:
         except BaseException as error:
             self._grant = self._contender = None
             self._in_use.release()
-            if not isinstance(
-                error, Refused
-            ):  # A refusal is final, so there is no place to give up.
-                contender.leave()
+            # A refusal is final, so there is no place to give up. A coroutine that is being destroyed cannot wait.
+            if not isinstance(error, Refused | GeneratorExit):
+                await channel.shield(contender.leave())
             raise
         finally:
             channel.cleanups.discard(contender.dismiss)
             contender.ended.set()
         return self
 
-    def release(self) -> None:
+    async def release(self) -> None:
         """Releases the lock. Succeeds if it was lost or released before. After an error, the lock expires.
 
-        If another thread is waiting in `acquire`, that call ends without the lock.
+        If another task is waiting in `acquire`, that call ends without the lock.
         """
-        self._release(None)
+        await self._release(None)
 
-    def _release(self, timeout: float | None) -> None:
+    async def _release(self, timeout: float | None) -> None:
+        channel = self._target.client.channel
         with self._mutex:
             if (contender := self._contender) is not None:
                 contender.has_left = True
         if contender is not None:
-            contender.leave()
+            await channel.shield(contender.leave())
         elif (grant := self._grant) is not None and not grant.is_released:
-            self._target.client.channel.cleanups.discard(grant.abandon)
+            channel.cleanups.discard(grant.abandon)
             self._in_use.release()
-            grant.release(timeout)
+            grant.end()
+            await channel.shield(grant.release(timeout))
 
     def _granted(self) -> Grant:
         if self._grant is None:
             raise RuntimeError("the lock has not been acquired")
         return self._grant
 
-    def __enter__(self) -> Self:
-        return self.acquire()
+    async def __aenter__(self) -> Self:
+        await self.acquire()
+        self._interrupt = Interrupt(self.wait_lost)
+        return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self._end_block(None if self._interrupt.end(kind) else kind)
+
+    async def _end_block(self, kind: type[BaseException] | None) -> None:
         name = f"{self._target.collection}/{self._target.name}"
         try:
-            self._release(CLEANUP_TIMEOUT if kind is not None or self.lost else None)
+            await self._release(CLEANUP_TIMEOUT if kind is not None or self.lost else None)
         except Error as error:
             _log.warning(
                 "failed to release lock %s, which expires by itself: %s", name, error

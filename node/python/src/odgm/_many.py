@@ -2,26 +2,27 @@
 
 import time
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
 from . import _batch, _decode, _encode
 from ._attempt import Request
 from ._client import Client
+from ._compat import add_note
 from ._errors import Error, NotFound, OutcomeUnknown, Refused, WrongPartition
 from ._values import Item, Written
 
 
-def get(
+async def get(
     client: Client,
     collection: str,
     keys: Iterable[str],
     request: Request,
-    get_one: Callable[[str], Item | None],
+    get_one: Callable[[str], Awaitable[Item | None]],
 ) -> dict[str, Item]:
     found = {}
     requests = ((key, request) for key in keys)
-    for key, _, result in _batch.send(client, "", collection, requests):
+    async for key, _, result in _batch.send(client, "", collection, requests):
         if isinstance(result, _batch.Reply):
             numbers, attachment = _decode.numbers(result.attachment)
             found[key] = Item(
@@ -33,12 +34,12 @@ def get(
                 time=_decode.time_of(result.time),
                 **numbers,
             )
-        elif not isinstance(result, NotFound) and (item := get_one(key)) is not None:
+        elif not isinstance(result, NotFound) and (item := await get_one(key)) is not None:
             found[key] = item
     return found
 
 
-def write(
+async def write(
     client: Client, collection: str, commands: Iterable[tuple[str, Request]]
 ) -> dict[str, Written]:
     written, sent = {}, {}
@@ -53,15 +54,15 @@ def write(
         return key, replace(command, parameters=parameters)
 
     requests = (identified(*command) for command in commands)
-    for key, request, result in _batch.send(client, "@cmd", collection, requests):
+    async for key, request, result in _batch.send(client, "@cmd", collection, requests):
         if isinstance(result, _batch.Reply):
             written[key] = Written(**_decode.numbers(result.attachment)[0])
         else:
-            written[key] = _retry(client, collection, key, request, result, sent[key])
+            written[key] = await _retry(client, collection, key, request, result, sent[key])
     return written
 
 
-def _retry(
+async def _retry(
     client: Client,
     collection: str,
     key: str,
@@ -71,7 +72,7 @@ def _retry(
 ) -> Written:
     is_unknown = isinstance(first, OutcomeUnknown)
     if not (first.retry or is_unknown or isinstance(first, WrongPartition)):
-        first.add_note(f"while writing {key!r}")
+        add_note(first, f"while writing {key!r}")
         raise first
     unknown = OutcomeUnknown(f"no decisive reply for {key!r}: {first}")
     unknown.rid = request.rid
@@ -83,10 +84,10 @@ def _retry(
     try:
         name = _encode.split_key(key)[0]
         return _decode.written(
-            client.command(collection, name, key, request, timeout=timeout)
+            await client.command(collection, name, key, request, timeout=timeout)
         )
     except Refused as refusal:
         if is_unknown and refusal.retry:
             raise unknown from refusal
-        refusal.add_note(f"while writing {key!r}")
+        add_note(refusal, f"while writing {key!r}")
         raise

@@ -13,7 +13,8 @@ from collections.abc import Iterator
 import zenoh
 
 from . import _probe
-from ._channel import Channel, in_background
+from ._background import in_background
+from ._channel import Channel
 from ._dial import Dial, Opener, first, is_connected
 from ._errors import Closed, Error
 from ._failover import CHECK_INTERVAL, CHECK_TIMEOUT, OVERDUE, PROBE_INTERVAL, Check, Failover

@@ -23,14 +23,14 @@ class Permissions:
         self._roles: _Roles | None = None
         """`None` if the node did not reply, usually because it has no access control."""
 
-    def check(self, action: Action, key: str) -> None:
+    async def check(self, action: Action, key: str) -> None:
         """Raises `Forbidden` unless the action is allowed. Asks the node on first use, and again before refusing."""
         if not self._is_fetched or not _allows(self._roles, action, key):
-            self.recheck(action, key)
+            await self.recheck(action, key)
 
-    def recheck(self, action: Action, key: str, timeout: float = _TIMEOUT) -> None:
+    async def recheck(self, action: Action, key: str, timeout: float = _TIMEOUT) -> None:
         """Like `check`, but always asks the node, because the roles may have changed."""
-        roles = self._roles = self._fetch(min(timeout, _TIMEOUT))
+        roles = self._roles = await self._fetch(min(timeout, _TIMEOUT))
         self._is_fetched = True
         if not _allows(roles, action, key):
             verb = "query" if action == "query" else "subscribe to"
@@ -41,9 +41,9 @@ class Permissions:
             )
             raise Forbidden(f"this login may not {verb} {key}: {reason}")
 
-    def batch_key(self, partition: str, path: str) -> str:
-        """Returns the widest allowed key for a batch with `path`, given the key of its partition. Raises `Forbidden`."""
-        self.check("query", key := f"{partition}/{path}")
+    async def batch_key(self, partition: str, path: str) -> str:
+        """Returns the widest allowed key for a batch with `path`, given its partition's key. Raises `Forbidden`."""
+        await self.check("query", key := f"{partition}/{path}")
         if self._roles is None or _allows(self._roles, "query", partition):
             return partition
         # A grant of some objects has the form `{collection}/*/{pattern}`.
@@ -54,10 +54,11 @@ class Permissions:
                     return f"{partition}/{str(granted).removeprefix(prefix)}"
         return key
 
-    def _fetch(self, timeout: float) -> _Roles | None:
+    async def _fetch(self, timeout: float) -> _Roles | None:
         roles: _Roles = {}
         with self._channel.call():
-            for reply in self._channel.get(f"{self._root}/@access/*", timeout):
+            replies = self._channel.get(f"{self._root}/@access/*", timeout)
+            while (reply := await replies.next()) is not None:
                 if reply.ok is None:
                     break
                 name = str(reply.ok.key_expr).rpartition("/")[2]

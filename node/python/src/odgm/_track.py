@@ -10,8 +10,8 @@ from datetime import datetime
 from enum import Enum, auto
 from typing import Any, NamedTuple, TypeAlias
 
-from ._channel import EVENT_OVERHEAD_BYTES
 from ._listing import PAGE
+from ._subscription import EVENT_OVERHEAD_BYTES
 from ._values import Event, key_order
 
 _PAGE_BYTES = 4 << 20

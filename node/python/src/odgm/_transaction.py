@@ -101,7 +101,7 @@ class TransactionResult:
         return self.succeeded
 
 
-def run(
+async def run(
     client: Client,
     collection: str,
     checks: Iterable[Check],
@@ -119,11 +119,8 @@ def run(
     if not parts:
         raise InvalidParameter("a transaction needs at least one check or step")
     request = Request({"op": "txn", **parameters}, _encode.to_json(body).encode())
-    done = json.loads(
-        client.command(
-            collection, _encode.split_key(parts[0].key)[0], "", request
-        ).payload.to_bytes()
-    )
+    reply = await client.command(collection, _encode.split_key(parts[0].key)[0], "", request)
+    done = json.loads(reply.payload.to_bytes())
     return TransactionResult(
         done["branch"] == "then", done["revision"], tuple(map(_result, done["results"]))
     )

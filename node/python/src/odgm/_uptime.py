@@ -1,11 +1,12 @@
 """The clock for locks: it cannot be set, and it advances while the machine is suspended."""
 
 import sys
-import threading
 import time
 
+from ._waiting import Signal
+
 _RECHECK_INTERVAL = 0.1
-"""The timeouts of `threading` stop during a suspend, so a wait reads the clock again at this interval."""
+"""Timeouts stop during a suspend, so a wait reads the clock again at this interval."""
 
 
 def now() -> float:
@@ -15,9 +16,9 @@ def now() -> float:
     return time.monotonic()
 
 
-def wait(event: threading.Event, deadline: float) -> bool:
+async def wait(event: Signal, deadline: float) -> bool:
     """Waits until `event` is set or `now` has reached `deadline`. Returns whether the event is set."""
     while (left := deadline - now()) > 0:
-        if event.wait(min(left, _RECHECK_INTERVAL)):
+        if await event.wait(min(left, _RECHECK_INTERVAL)):
             break
     return event.is_set()

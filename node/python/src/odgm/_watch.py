@@ -5,15 +5,18 @@ import logging
 import re
 import time
 import weakref
-from collections.abc import Generator
-from typing import Self
+from collections.abc import AsyncIterator
+from functools import partial
 
 from . import _encode
 from ._client import Client
+from ._compat import Self
 from ._errors import Closed, Compacted, InvalidParameter, OutcomeUnknown
 from ._follower import Follower
+from ._opening import Opening
 from ._track import Place
 from ._values import Duration, Event, Item
+from ._waiting import Mutex
 
 _CHECK_INTERVAL = 2.0
 """Interval at which a watch asks for missed events, because a lost connection is not reported."""
@@ -25,35 +28,12 @@ _log = logging.getLogger("odgm")
 class Watch:
     """An iterator of changes: each once, and in order within its partition. See `Collection.watch`.
 
-    It waits through outages, and ends when it is closed. One thread may read it, and any thread may close it.
+    It waits through outages, and ends when it is closed. A cancelled read consumes no event.
     """
 
-    def __init__(
-        self,
-        client: Client,
-        collection: str,
-        pattern: str,
-        *,
-        initial: bool,
-        after: str | None,
-    ) -> None:
-        partitions, places = (None, None) if after is None else _parse(after)
-        lists = initial and after is None
-        self._follower = follower = Follower(
-            client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL
-        )
+    def __init__(self, follower: Follower) -> None:
+        self._follower, self._reading = follower, Mutex()
         weakref.finalize(self, follower.close).atexit = False
-        try:
-            if partitions not in (None, follower.partitions):
-                raise Compacted(
-                    f"collection {collection} has {follower.partitions} partitions, not {partitions}"
-                )
-            follower.start(places)
-            if not lists and places is None:
-                follower.wait_until_placed()
-        except BaseException:
-            follower.close()
-            raise
 
     @property
     def position(self) -> str | None:
@@ -70,60 +50,89 @@ class Watch:
             else None
         )
 
-    def poll(self, timeout: Duration | None = 0) -> Event | None:
+    async def poll(self, timeout: Duration | None = 0) -> Event | None:
         """Returns the next change, or `None` if there is none within `timeout`."""
         deadline = time.monotonic() + _encode.limit(timeout, "timeout")
-        while (
-            event := _step(self._follower, deadline)
-        ) is None and time.monotonic() < deadline:
-            pass
+        async with self._reading:
+            while (event := await _step(self._follower, deadline)) is None and time.monotonic() < deadline:
+                pass
         return event
 
-    def close(self) -> None:
+    async def close(self) -> None:
         self._follower.close()
 
-    def __iter__(self) -> Self:
+    def __aiter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event:
+    async def __anext__(self) -> Event:
         with contextlib.suppress(Closed):
-            if (event := self.poll(None)) is not None:
+            if (event := await self.poll(None)) is not None:
                 return event
-        raise StopIteration
+        raise StopAsyncIteration
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
 
-def leaders(
-    client: Client, collection: str, name: str
-) -> Generator[Item | None, None, None]:
-    """Yields the current holder of a lock, and then each new one."""
-    follower = Follower(client, collection, name, lists=True, interval=_CHECK_INTERVAL)
-    with contextlib.closing(follower), contextlib.suppress(Closed):
-        follower.start()
-        holder: Item | None = None
-        reported: object = ...
-        while True:
-            if (event := _step(follower, None)) is not None:
-                holder = None if event.deleted else event
-            # A renewal is a put too, but keeps the request id in the attachment.
-            grant = holder and (
-                holder.created_revision,
-                holder.attachment,
-                holder.value,
-            )
-            if grant != reported and None not in follower.places.values():
-                reported = grant
-                yield holder
+class OpeningWatch(Opening[Watch]):
+    """The result of `Collection.watch`, for `await`, `async with` or `async for`."""
+
+    async def __aiter__(self) -> AsyncIterator[Event]:
+        async with self as watch:
+            async for event in watch:
+                yield event
 
 
-def _step(follower: Follower, deadline: float | None) -> Event | None:
+async def open_watch(client: Client, collection: str, pattern: str, *, initial: bool, after: str | None) -> Watch:
+    partitions, places = (None, None) if after is None else _parse(after)
+    lists = initial and after is None
+    follower = Follower(client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL)
+    async with follower.opening():
+        if partitions not in (None, follower.partitions):
+            raise Compacted(f"collection {collection} has {follower.partitions} partitions, not {partitions}")
+        follower.start(places)
+        if not lists and places is None:
+            await follower.wait_until_placed()
+    return Watch(follower)
+
+
+class Leaders(AsyncIterator[Item | None]):
+    """The current holder of a lock, and then each new one. Unlike a generator, it continues after a cancellation."""
+
+    def __init__(self, client: Client, collection: str, name: str) -> None:
+        self._open = partial(open_watch, client, collection, name, initial=True, after=None)
+        self._watch: Watch | None = None
+        self._holder: Item | None = None
+        self._reported: object = ...
+        self._is_closed = False
+
+    async def __anext__(self) -> Item | None:
+        watch = self._watch = self._watch or await self._open()
+        with contextlib.suppress(Closed):
+            while not self._is_closed:
+                if (event := await _step(watch._follower, None)) is not None:
+                    self._holder = None if event.deleted else event
+                holder = self._holder
+                # A renewal is a put too, but keeps the request id in the attachment.
+                grant = holder and (holder.created_revision, holder.attachment, holder.value)
+                if grant != self._reported and watch.position is not None:
+                    self._reported = grant
+                    return holder
+        await self.aclose()
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        self._is_closed = True
+        if self._watch is not None:
+            await self._watch.close()
+
+
+async def _step(follower: Follower, deadline: float | None) -> Event | None:
     try:
-        return follower.step(deadline)
+        return await follower.step(deadline)
     except OutcomeUnknown as error:
         _log.warning("watch is waiting for the cluster: %s", error)
         return None
