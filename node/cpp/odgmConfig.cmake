@@ -1,6 +1,11 @@
 include(CMakeFindDependencyMacro)
-find_dependency(zenohc 1)
-find_dependency(nlohmann_json 3.10)
+# The project may build the dependencies itself.
+if(NOT TARGET zenohc::lib)
+  find_dependency(zenohc 1)
+endif()
+if(NOT TARGET nlohmann_json::nlohmann_json)
+  find_dependency(nlohmann_json 3.10)
+endif()
 find_dependency(Threads)
 
 if(NOT TARGET odgm::odgm)

@@ -2,6 +2,10 @@
 cmake_minimum_required(VERSION 3.20)
 project(odgm_tests LANGUAGES CXX)
 find_package(odgm REQUIRED)
+# It can be found twice, and needs no package of a dependency whose target exists.
+set(CMAKE_DISABLE_FIND_PACKAGE_zenohc ON)
+set(CMAKE_DISABLE_FIND_PACKAGE_nlohmann_json ON)
+find_package(odgm REQUIRED)
 
 set(CMAKE_CXX_EXTENSIONS OFF)
 set(CMAKE_CXX_STANDARD 17)

@@ -2,6 +2,8 @@
 // The steps are those of shard/client/tests/README.md and some more. The assertions are in the Python files.
 #include <odgm.hpp>
 // The header comes first, to show that it needs no other.
+#include <sys/wait.h>
+
 #include <iostream>
 #include <sstream>
 
@@ -85,6 +87,12 @@ Json decisive(const Json& step) {
 
 class Driver {
 public:
+    ~Driver() {
+        odgm::detail::best_effort([this] {
+            for (const auto& step : at_exit_) run(step);
+        });
+    }
+
     Json run(const Json& step) {
         if (cancel_.requested()) cancel_ = odgm::Cancel();
         std::optional<Background> timer;
@@ -120,6 +128,9 @@ private:
         if (op == "claim") return claim(id, step);
         if (op == "failed") return failed();
         if (op == "contend") return contend();
+        if (op == "mistake") return mistake(key, text(step, "kind")).revision;
+        if (op == "fork") return in_child(step.at("steps"));
+        if (op == "at_exit") return at_exit_ = step.at("steps");
         if (op == "drop") return locks_.erase(id) + claims_.erase(id);
         if (locks_.count(id) != 0) return use(op, locks_.at(id));
         if (claims_.count(id) != 0) return use(op, claims_.at(id));
@@ -244,6 +255,28 @@ private:
         return {};
     }
 
+    odgm::Written mistake(const std::string& key, const std::string& kind) {
+        if (kind == "nan") return things_->merge(key, {{"a", std::nan("")}});
+        if (kind == "infinity") return things_->put(key, HUGE_VAL);
+        if (kind == "braces") return things_->merge(key, {"a", 2});
+        if (kind == "unparsed") return things_->put(key, Json::parse("{", nullptr, false));
+        return things_->put(key, static_cast<const char*>(nullptr));
+    }
+
+    /// Runs the steps in a child, which then destroys its objects. Returns 0 if each gave or failed as it says.
+    int in_child(const Json& steps) {
+        int status = -1;
+        if (const auto child = fork()) return waitpid(child, &status, 0) == child ? status : -1;
+        alarm(60);
+        for (const auto& step : steps) {
+            const auto* outcome = step.contains("fails") ? "fails" : "gives";
+            if (run(step)[outcome] != step.at(outcome)) _exit(1);
+        }
+        watches_.clear(), locks_.clear(), claims_.clear(), things_.reset();
+        _exit(0);
+    }
+
+    Json at_exit_;
     std::optional<OwnSession> session_;
     std::optional<odgm::Collection> things_;
     odgm::Cancel cancel_;

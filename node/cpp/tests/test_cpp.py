@@ -181,6 +181,43 @@ def test_bad_input_is_refused_and_changes_nothing(cpp: Driver, things: odgm.Coll
     assert {cpp.fails(do, key="a", wait=60_000) for do in ("put", "list", "watch", "lock", "claim")} == {"NO_COLLECTION"}
 
 
+def test_a_mistaken_value_destroys_no_data(cpp: Driver, things: odgm.Collection) -> None:
+    cpp("merge", key="r", patch={"a": 1.5})
+    for kind in "nan", "infinity", "braces", "unparsed", "null":
+        assert cpp.fails("mistake", key="r", kind=kind) == "INVALID_PARAMETER", kind
+    assert cpp("get", key="r") == '{"a":1.5}'
+
+
+def test_whitespace_around_an_endpoint_is_ignored(cpp: Driver, node: Node) -> None:
+    cpp.connect(f"\t{node.endpoint} \n", "default")
+
+
+def test_a_forked_child_is_refused_and_can_exit(cpp: Driver, things: odgm.Collection, node: Node) -> None:
+    cpp("put", key="job")
+    cpp("claim", id="w")
+    cpp("lock", id="a", key="dock")
+    cpp("watch", initial=False)
+    refused = [
+        *({"do": do, "key": "k"} for do in ("put", "list", "next", "lock", "claim")),
+        *({"do": "release", "id": holder} for holder in "aw"),
+        {"do": "connect", "endpoints": node.endpoint},
+    ]
+    lost = [{"do": "held", "id": holder, "gives": False} for holder in "aw"]
+    assert cpp("fork", steps=[*lost, *(step | {"fails": "FORKED"} for step in refused)]) == 0
+    assert cpp("release", id="a") and cpp("renew", id="w")
+
+
+@pytest.mark.parametrize("sanitizer", SANITIZERS)
+def test_the_destructor_of_a_global_can_connect_and_write(sanitizer: str, grid: odgm.Grid, node: Node) -> None:
+    things = create(grid, partitions=1)
+    connect: dict[str, Any] = {"do": "connect", "endpoints": node.endpoint, "collection": things.name}
+    with Driver(sanitizer) as cpp:
+        cpp(**connect)
+        cpp("lock", id="a", key="dock")
+        cpp("at_exit", steps=[connect, {"do": "put", "key": "stopped"}])
+    assert things.get("stopped") is not None and things.get("dock") is None
+
+
 def test_threads_share_a_collection_and_a_lock_excludes_them(cpp: Driver, things: odgm.Collection) -> None:
     cpp("contend")
     assert cpp("get", key="n") == "15" and things.get("n.lock") is None
@@ -239,6 +276,14 @@ def test_a_worker_that_leaves_keeps_no_object(cpp: Driver, things: odgm.Collecti
     assert cpp("claim", id="w", wait=30_000) == ["a", 2] and cpp("renew", id="w")
     things.put("a", "changed")
     assert cpp.fails("renew", id="w") == "CONFLICT" and not cpp("held", id="w")
+
+
+def test_claims_that_expire_in_transit_end_the_call(cpp: Driver, grid: odgm.Grid, proxy: Proxy) -> None:
+    things = create(grid, partitions=1)
+    things.put_many(dict.fromkeys("abcd", "x"))
+    cpp.connect(proxy.endpoint, things.name)
+    proxy.request_bytes_per_second = 2000
+    until(lambda: "too short" in cpp.result("claim", id="w", ttl=1, retry_delay=0).get("message", ""))
 
 
 def test_an_outage_ends_locks_and_claims_and_a_write_can_be_repeated(

@@ -46,13 +46,14 @@ public:
         best_effort([this] { fail(client.with_timeout(cleanup_timeout), "the worker did not finish the claim"); });
     }
 
-    bool is_held() const { return lease_.is_running(); }
+    bool is_held() const { return !is_forked() && lease_.is_running(); }
 
     void keep() {
         lease_.keep(client, [this](const Client& sender) { renew(sender); });
     }
 
     void renew(const Client& sender) {
+        check_not_forked();
         const std::lock_guard guard(mutex_);
         settle(sender);
         renewal_rid_ = random_rid();
@@ -84,6 +85,7 @@ private:
     }
 
     void end(const Client& sender, const std::string& suffix, Request request) {
+        check_not_forked();
         lease_.end();
         const std::lock_guard guard(mutex_);
         has_ended_ = true;
@@ -124,9 +126,9 @@ public:
 
 private:
     friend class Collection;
-    explicit Claim(std::unique_ptr<detail::HeldClaim> claim) : held_(std::move(claim)) {}
+    explicit Claim(std::unique_ptr<detail::HeldClaim> claim) : held_(claim.release()) {}
 
-    std::unique_ptr<detail::HeldClaim> held_;
+    detail::ProcessOwned<detail::HeldClaim> held_;
 };
 
 }  // namespace odgm

@@ -84,6 +84,7 @@ public:
 
     /// Fetches the layout only on first use.
     Layout layout() const {
+        check_not_forked();  // A thread of the parent may have held the mutex.
         std::unique_lock guard(connection_->layouts_mutex);
         const auto known = connection_->layouts.find(collection_);
         if (known != connection_->layouts.end()) return known->second;
@@ -92,6 +93,7 @@ public:
     }
 
     Layout fetch_layout() const {
+        check_not_forked();
         return remember(ask([this] { return meta_key(); }, {}, timeout_, attempt_timeout()));
     }
 

@@ -33,6 +33,13 @@ public:
         return detail::decode_written(write(key, {{"op", "merge"}}, std::move(patch), options));
     }
 
+    /// Refuses `{"a", 1}`, a likely mistake for `{{"a", 1}}`. It is an array, which would replace the whole value.
+    Written merge(const std::string& key, Json::initializer_list_t members, const WriteOptions& options = {}) const {
+        const Json patch(members);
+        if (!patch.is_object()) detail::invalid(R"(a braced patch must be an object, such as {{"name", 1}})");
+        return merge(key, Value(patch), options);
+    }
+
     /// Adds to an integer, and returns the new value. An absent value counts as 0.
     std::int64_t increment(const std::string& key, std::int64_t by = 1, const WriteOptions& options = {}) const {
         const auto reply = write(key, {{"op", "increment"}, {"by", std::to_string(by)}}, std::nullopt, options);

@@ -25,7 +25,7 @@ struct Refusal {
 
 }  // namespace detail
 
-/// The base class. It is itself thrown with the codes `CONNECT`, `CLOSED`, `ZENOH` and `BAD_REPLY`.
+/// The base class. It is itself thrown with the codes `CONNECT`, `CLOSED`, `FORKED`, `ZENOH` and `BAD_REPLY`.
 class Error : public std::runtime_error {
 public:
     explicit Error(const detail::Refusal& refusal)

@@ -49,6 +49,7 @@ public:
 
     /// Returns the next event, or nothing at the deadline. Can be called again after an error.
     std::optional<Event> next(Instant deadline) {
+        check_not_forked();
         client_.check_cancel();
         for (bool is_first = true;; is_first = false) {
             if (auto event = take_ready()) return event;

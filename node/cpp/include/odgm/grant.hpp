@@ -32,6 +32,7 @@ public:
 
     /// Once false, this stays false, even if a late renewal succeeds.
     bool is_held() {
+        if (is_forked()) return false;
         if (lease_.is_running()) return true;
         lease_.lose();
         return false;
@@ -39,6 +40,7 @@ public:
 
     /// Returns whether the lock was held until now. Only the first call sends a request.
     bool release(Duration timeout = unlimited) {
+        check_not_forked();
         if (is_released_.exchange(true)) return false;
         const bool was_held = is_held();
         lease_.end();

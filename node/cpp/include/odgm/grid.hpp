@@ -49,7 +49,9 @@ private:
     }
 
     static std::string endpoint(std::string text) {
-        text.erase(0, text.find_first_not_of(' '));
+        constexpr const char* whitespace = " \t\r\n";
+        text.erase(0, text.find_first_not_of(whitespace));
+        text.erase(text.find_last_not_of(whitespace) + 1);
         if (detail::contains(text, '/')) return text;
         if (detail::contains(text, ':')) return "tcp/" + text;
         detail::invalid("invalid endpoint \"" + text + "\": must be HOST:PORT or PROTOCOL/HOST:PORT");

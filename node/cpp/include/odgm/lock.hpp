@@ -39,9 +39,9 @@ public:
 
 private:
     friend class Collection;
-    explicit Lock(std::unique_ptr<detail::Grant> grant) : grant_(std::move(grant)) { grant_->keep(); }
+    explicit Lock(std::unique_ptr<detail::Grant> grant) : grant_(grant.release()) { grant_->keep(); }
 
-    std::unique_ptr<detail::Grant> grant_;
+    detail::ProcessOwned<detail::Grant> grant_;
 };
 
 namespace detail {

@@ -126,6 +126,10 @@ private:
             if (item && item->revision == claimed->revision) {
                 return std::make_unique<HeldClaim>(client_, *claimed, std::move(*item), options_.ttl, sent);
             }
+            // Each expiry is a failed attempt, so going on could set the whole queue aside.
+            if (now() - sent >= options_.ttl && ++late_claims_ == 3) {
+                invalid("a ttl of " + millis(options_.ttl) + " is too short: claims expire before they arrive");
+            }
         }
     }
 
@@ -156,6 +160,7 @@ private:
     /// The partitions in which an object may be claimed for this call, with the time of the first such request.
     std::map<std::uint32_t, Instant> unsettled_;
     bool is_peeking_ = false;
+    int late_claims_ = 0;
 };
 
 }  // namespace detail

@@ -7,6 +7,7 @@
 #include <limits>
 #include <thread>
 
+#include "fork.hpp"
 #include "values.hpp"
 
 namespace odgm::detail {
@@ -154,20 +155,25 @@ class Session {
 public:
     explicit Session(const z_loaned_session_t* session) : session_(session) {
         if (session == nullptr) invalid("the session must not be null");
+        check_not_forked();
     }
 
     /// Returns nothing if no endpoint accepts the session.
     static std::optional<Session> open(const Json& settings) {
+        check_not_forked();
         z_owned_config_t config;
         if (zc_config_from_str(&config, Value(settings).bytes.c_str()) != Z_OK) return std::nullopt;
         const auto owned = share<z_owned_session_t>();
-        if (z_open(owned.get(), z_move(config), nullptr) != Z_OK) return std::nullopt;
+        bool is_open = false;
+        run_in_thread([&] { is_open = z_open(owned.get(), z_move(config), nullptr) == Z_OK; });
+        if (!is_open) return std::nullopt;
         Session session(z_loan(*owned));
         session.owner_ = owned;
         return session;
     }
 
     void check_open() const {
+        check_not_forked();
         if (z_session_is_closed(session_)) throw Error({"CLOSED", "the zenoh session is closed"});
     }
 
@@ -205,13 +211,18 @@ public:
     }
 
 private:
+    /// Exit handlers and destructors of globals run without the thread-local storage that zenoh needs to block.
+    template <class Work>
+    static void run_in_thread(const Work& work) {
+        std::thread(work).join();
+    }
+
     template <class Owned>
     static std::shared_ptr<Owned> share() {
         auto* empty = new Owned;
         z_internal_null(empty);
         return std::shared_ptr<Owned>(empty, [](Owned* owned) {
-            // A global is destroyed after the thread-local storage of the main thread, without which zenoh aborts.
-            best_effort([owned] { std::thread([owned] { z_drop(z_move(*owned)); }).join(); });
+            if (!is_forked()) best_effort([owned] { run_in_thread([owned] { z_drop(z_move(*owned)); }); });
             delete owned;
         });
     }

@@ -1,6 +1,7 @@
 // The values that calls accept and return.
 #pragma once
 
+#include <cmath>
 #include <cstdint>
 #include <optional>
 #include <string_view>
@@ -10,13 +11,27 @@
 #include "wait.hpp"
 
 namespace odgm {
+namespace detail {
+
+/// Refuses what `Json::dump` would corrupt. It writes NaN as `null`, which deletes the member in a merge.
+inline void check_json(const Json& json) {
+    if (json.is_discarded()) invalid("the JSON value is the result of a failed parse");
+    if (json.is_number_float() && !std::isfinite(json.get<double>())) invalid("JSON cannot hold NaN or infinity");
+    if (!json.is_structured()) return;
+    for (const auto& member : json) check_json(member);
+}
+
+}  // namespace detail
 
 /// A value to store: a string as text, a vector of bytes as it is, and `Json`, numbers and braced lists as JSON.
 struct Value {
     std::string bytes;
     std::string encoding = "text/plain";
 
-    Value(const char* text) : bytes(text) {}
+    Value(const char* text) {
+        if (text == nullptr) detail::invalid("the text must not be a null pointer");
+        bytes = text;
+    }
     Value(std::nullptr_t) : Value(Json()) {}
     Value(std::string text) : bytes(std::move(text)) {}
     Value(std::string_view text) : bytes(text) {}
@@ -25,6 +40,7 @@ struct Value {
     template <class Number, std::enable_if_t<std::is_arithmetic_v<Number>, int> = 0>
     Value(Number number) : Value(Json(number)) {}
     Value(const Json& json) : encoding("application/json") {
+        detail::check_json(json);
         try {
             bytes = json.dump();
         } catch (const Json::exception& error) {

@@ -32,7 +32,7 @@ private:
 
     Watch(const detail::Client& client, const std::string& pattern, const WatchOptions& options) {
         detail::check_pattern(pattern);
-        follower_ = std::make_unique<detail::Follower>(client.with_cancel(options.cancel), pattern);
+        follower_.reset(new detail::Follower(client.with_cancel(options.cancel), pattern));
         if (options.after) {
             follower_->start_after(detail::Position::parse(*options.after));
         } else if (options.initial) {
@@ -42,7 +42,7 @@ private:
         }
     }
 
-    std::unique_ptr<detail::Follower> follower_;
+    detail::ProcessOwned<detail::Follower> follower_;
 };
 
 }  // namespace odgm
