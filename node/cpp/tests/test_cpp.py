@@ -282,8 +282,9 @@ def test_claims_that_expire_in_transit_end_the_call(cpp: Driver, grid: odgm.Grid
     things = create(grid, partitions=1)
     things.put_many(dict.fromkeys("abcd", "x"))
     cpp.connect(proxy.endpoint, things.name)
-    proxy.request_bytes_per_second = 2000
-    until(lambda: "too short" in cpp.result("claim", id="w", ttl=1, retry_delay=0).get("message", ""))
+    cpp("get", key="a")
+    proxy.reply_bytes_per_second = 600
+    until(lambda: "too short" in cpp.result("claim", id="w", ttl=1, retry_delay=0, renew=False).get("message", ""))
 
 
 def test_an_outage_ends_locks_and_claims_and_a_write_can_be_repeated(
