@@ -33,7 +33,8 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     what.values = list.values;
     what.find = list.index.map(|index| Find { index, eq: list.eq, ge: list.ge, lt: list.lt });
     what.page = list.limit.filter(|_| list.pattern.captured.is_none()).unwrap_or(PAGE).clamp(1, PAGE);
-    let mut lister = list.conditions.into_iter().fold(client.list(what), Lister::matching);
+    let conditions = list.conditions.iter().flat_map(|filter| filter.conditions()).cloned();
+    let mut lister = conditions.fold(client.list(what), Lister::matching);
     lister = list.start.into_iter().fold(lister, Lister::start);
     lister = list.stop.into_iter().fold(lister, Lister::stop);
     let mut columns = Vec::from_iter(list.count.then_some("count"));

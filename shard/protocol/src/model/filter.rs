@@ -1,5 +1,7 @@
 //! The conditions of a filtered list: their syntax, their limits, and when they hold.
 
+mod text;
+
 use std::fmt;
 use std::ops::Bound;
 use std::str::FromStr;
@@ -36,17 +38,6 @@ const NAMES: [(Operator, &str); 6] = [
     (Operator::Le, "le"),
     (Operator::Gt, "gt"),
     (Operator::Ge, "ge"),
-];
-
-/// The symbols of the operators in text. No symbol follows one of its prefixes.
-const SYMBOLS: [(Operator, &str); 7] = [
-    (Operator::Eq, "=="),
-    (Operator::Ne, "!="),
-    (Operator::Le, "<="),
-    (Operator::Ge, ">="),
-    (Operator::Eq, "="),
-    (Operator::Lt, "<"),
-    (Operator::Gt, ">"),
 ];
 
 /// A condition on one field of a value. It never holds if the field is missing.
@@ -110,34 +101,6 @@ impl Comparison {
             Operator::Le => Some((Bound::Included(least), Bound::Included(value))),
             Operator::Gt => Some((Bound::Excluded(value), Bound::Included(greatest))),
             Operator::Ge => Some((Bound::Included(value), Bound::Included(greatest))),
-        }
-    }
-}
-
-/// Parses text such as `/battery < 20` or `/status = idle`. The value is JSON, or else literal text. A
-/// pointer that contains `=`, `!`, `<` or `>` is written as a JSON string.
-impl FromStr for Comparison {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let syntax = "expected POINTER OPERATOR VALUE with one of = != < <= > >=, such as '/battery < 20'";
-        let (text, symbols) = (text.trim(), ['=', '!', '<', '>']);
-        let (pointer, rest) = if text.starts_with('"') {
-            let mut quoted = serde_json::Deserializer::from_str(text).into_iter::<String>();
-            (quoted.next().and_then(Result::ok).ok_or(syntax)?, text[quoted.byte_offset()..].trim_start())
-        } else {
-            let (pointer, rest) = text.split_at(text.find(symbols).ok_or(syntax)?);
-            (pointer.trim_end().to_owned(), rest)
-        };
-        let split =
-            |(operator, symbol): &(Operator, &str)| Some((*operator, rest.strip_prefix(symbol)?.trim()));
-        let (operator, value) = SYMBOLS.iter().find_map(split).ok_or(syntax)?;
-        if value.is_empty() || value.starts_with(symbols) {
-            return Err(syntax.to_owned());
-        }
-        match serde_json::from_str::<&RawValue>(value) {
-            Ok(_) => Comparison::new(&pointer, operator, value),
-            Err(_) => Comparison::new(&pointer, operator, &Value::from(value).to_string()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use odgm_shard_client::Comparison;
+use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::protocol::parameters;
 
 use super::keys::{KeyArgument, PatternArgument};
@@ -30,9 +30,9 @@ pub struct List {
     /// Print only the number of matches.
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     pub count: bool,
-    /// List only keys whose JSON value meets a condition such as '/battery < 20' (= != < <= > >=). Repeatable.
-    #[arg(long = "where", value_name = "CONDITION")]
-    pub conditions: Vec<Comparison>,
+    /// List only keys whose JSON value meets conditions such as '/battery < 20 and /status = idle' (= != < <= > >=). Repeatable.
+    #[arg(long = "where", value_name = "CONDITION", value_parser = Filter::from_text)]
+    pub conditions: Vec<Filter>,
     /// Print only the sum of the numbers at this JSON pointer, such as /load.
     #[arg(long, value_name = "POINTER", conflicts_with_all = ["values", "limit"])]
     pub sum: Option<String>,
