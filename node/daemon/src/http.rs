@@ -7,6 +7,7 @@ mod caller;
 mod conditions;
 mod connection;
 mod console;
+mod cors;
 mod data;
 mod error;
 mod events;
@@ -16,12 +17,16 @@ pub mod fuzz;
 mod headers;
 mod lines;
 mod logins;
+mod newest;
+mod openapi;
+mod preview;
 mod seats;
 mod single;
 mod site;
 mod target;
 mod tls;
 mod token;
+mod traffic;
 mod write;
 
 use std::fmt;
@@ -132,7 +137,12 @@ impl HttpServer {
         }
         let site = Arc::new(Site::new(context.clone(), access, settings).map_err(std::io::Error::other)?);
         let router = router
-            .merge(console::router().fallback(data::serve).with_state(site.clone()))
+            .merge(
+                console::router()
+                    .route("/openapi.json", get(openapi::serve))
+                    .fallback(data::serve)
+                    .with_state(site.clone()),
+            )
             .layer(middleware::from_fn_with_state(site, browser::guard));
         let (seats, stop) = (Seats::new(limits, node.http_files()), CancellationToken::new());
         let port = Port { router, seats, bounds: Bounds::default(), tls: tls.clone(), stop };

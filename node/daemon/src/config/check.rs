@@ -208,6 +208,13 @@ impl NodeConfig {
             faults
                 .add("http.hosts", "must be host names without a scheme or a port, such as grid.example.org");
         }
+        if !self.http.origins.iter().all(|origin| super::http::is_origin(origin)) {
+            faults.add(
+                "http.origins",
+                "must be origins such as https://dash.example or http://localhost:3000, without *, a path, a \
+                 final slash or the default port",
+            );
+        }
     }
 
     /// Returns warnings about settings that are valid but may not behave as expected.

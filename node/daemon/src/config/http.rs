@@ -1,5 +1,7 @@
 //! The `http` section.
 
+use std::net::Ipv6Addr;
+
 use odgm_shard_protocol::quantity::Size;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,9 @@ pub struct HttpOptions {
     pub data: Option<bool>,
     /// The host names under which the console and the data are served, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
+    /// The origins of the web pages that may send requests, such as `https://dash.example`. Logins and roles
+    /// still apply.
+    pub origins: Vec<String>,
     /// A PEM file with the certificate chain, or empty for HTTP without TLS. A renewed file needs no restart.
     pub certificate_file: String,
     /// A PEM file with the private key of the certificate.
@@ -39,11 +44,30 @@ impl Default for HttpOptions {
             trust_localhost: true,
             data: None,
             hosts: Vec::new(),
+            origins: Vec::new(),
             certificate_file: String::new(),
             key_file: String::new(),
             limits: HttpLimits::default(),
         }
     }
+}
+
+/// Returns whether a browser can send this text as `Origin` (RFC 6454, 6.2), apart from its case.
+pub(super) fn is_origin(text: &str) -> bool {
+    let (default_port, authority) = match text.split_once("://") {
+        Some(("http", authority)) => (80, authority),
+        Some(("https", authority)) => (443, authority),
+        _ => return false,
+    };
+    let with_port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+    let host = with_port.map_or(authority, |(host, _)| host);
+    let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it)),
+    };
+    let is_port =
+        |port: &str| !port.starts_with(['0', '+']) && port.parse().is_ok_and(|it: u16| it != default_port);
+    is_host && with_port.is_none_or(|(_, port)| is_port(port))
 }
 
 /// The limits of the HTTP port. Probes and metrics are exempt from all of them.

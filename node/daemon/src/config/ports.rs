@@ -91,12 +91,16 @@ impl NodeConfig {
             (true, None) => "not encrypted",
         };
         let is_local = is_loopback(&http.listen);
+        let pages = match http.origins.as_slice() {
+            [] => String::new(),
+            origins => format!("; pages of {} may send requests", origins.join(", ")),
+        };
         Port {
             port: "http",
             address: http.listen.clone(),
             reachable_from: reach(is_local).to_owned(),
             protection: format!(
-                "metrics and status are {}; {served} {}; {encryption}",
+                "metrics and status are {}; {served} {}; {encryption}{pages}",
                 needs(token),
                 needs(login)
             ),

@@ -1,4 +1,4 @@
-//! Keeps other websites from using a visitor's browser to reach the node.
+//! Keeps other websites from using a visitor's browser to reach the node, unless `http.origins` lists them.
 //!
 //! A page of another origin can send requests to any address, which `Origin` and `Sec-Fetch-Site` reveal. It can
 //! also point its own host name at the node (DNS rebinding), which only `Host` reveals.
@@ -13,27 +13,36 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use odgm_shard_protocol::protocol::Code;
 
-use super::connection::MONITORED;
+use super::cors;
 use super::error::{HttpError, Result};
 use super::headers::single;
 use super::site::Site;
+use super::traffic::MONITORED;
 use crate::config::HttpOptions;
 
 /// The headers of every response that does not set them itself. The policy gives a stored page an origin of its
 /// own, and no scripts.
-const HEADERS: [(&str, &str); 5] = [
+const HEADERS: [(&str, &str); 6] = [
     ("content-security-policy", "sandbox; default-src 'none'; frame-ancestors 'none'"),
     ("x-content-type-options", "nosniff"),
     ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "same-origin"),
     ("cache-control", "no-store"),
+    ("vary", "Origin"),
 ];
 
 pub(super) async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let mut response = match check(&site.context.member.config.http, &request) {
+    let options = &site.context.member.config.http;
+    let origin = cors::listed_origin(options, &request);
+    let mut response = match check(options, &request) {
+        // Even under an unknown host name, so that the page can read why its request is refused.
+        _ if origin.is_some() && cors::is_preflight(&request) => cors::preflight(),
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };
+    if let Some(origin) = origin {
+        cors::share(origin, response.headers_mut());
+    }
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
@@ -64,9 +73,10 @@ pub(super) fn check(options: &HttpOptions, request: &Request) -> Result<()> {
     let is_script = path.starts_with("/console/") && path.ends_with(".js");
     let is_link = request.method() == Method::GET
         && text("sec-fetch-mode") == Some("navigate")
-        && (path == "/" || MONITORED.contains(&path));
-    if is_foreign && !is_link && !is_script {
-        return Err(HttpError::new(Code::Forbidden, "requests from other websites are not allowed"));
+        && (matches!(path, "/" | "/openapi.json") || MONITORED.contains(&path));
+    if is_foreign && !is_link && !is_script && cors::listed_origin(options, request).is_none() {
+        let message = "requests from other websites are not allowed, unless their Origin is in http.origins";
+        return Err(HttpError::new(Code::Forbidden, message));
     }
     Ok(())
 }

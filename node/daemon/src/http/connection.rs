@@ -33,9 +33,8 @@ use super::caller::{Addresses, Caller};
 use super::error::HttpError;
 use super::seats::{Seat, Seats};
 use super::tls::Tls;
+use super::traffic::{Labels, MONITORED};
 
-/// The routes of the probes and of monitoring systems.
-pub(super) const MONITORED: [&str; 4] = ["/livez", "/readyz", "/metrics", "/status"];
 /// Maximum size of the request line and the headers.
 const HEAD_BYTES: usize = 64 << 10;
 /// Number of connections that the kernel queues. One that does not fit is repeated only after a second.
@@ -122,6 +121,7 @@ pub(super) async fn serve(listener: TcpListener, port: Arc<Port>) {
         while open.try_join_next().is_some() {}
         match accepted {
             Ok((addresses, stream)) => {
+                metrics::counter!("odgm_http_connections_total").increment(1);
                 let (port, seat) = (port.clone(), port.seats.seat());
                 let (wants_to_move, has_moved) = Default::default();
                 open.spawn(
@@ -217,6 +217,7 @@ impl Connection {
             self.wants_to_move.notify_one();
             tokio::task::yield_now().await;
         }
+        let labels = Labels::of(&request);
         let is_body_read = Tracked::wrap(request.body_mut());
         let routing = async {
             if head_bytes(&request) > HEAD_BYTES {
@@ -230,6 +231,7 @@ impl Connection {
         };
         let mut response =
             contain_future(routing).await.unwrap_or_else(|refused| HttpError::from(refused).into_response());
+        labels.count(response.status());
         if self.seat.is_spare() || !is_body_read.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

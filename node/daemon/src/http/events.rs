@@ -20,6 +20,7 @@ use super::body::streamed;
 use super::error::{HttpError, Result};
 use super::frame;
 use super::headers::{invalid, single};
+use super::preview::{self, Preview};
 use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters};
@@ -39,6 +40,7 @@ type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 struct Events {
     collection: CollectionName,
     captured: CapturedNames,
+    preview: Option<Preview>,
     watch: Resumed<'static>,
     /// The stream ends when the users or roles change, so that its caller logs in again.
     access: watch::Receiver<Option<Access>>,
@@ -54,8 +56,9 @@ pub(super) async fn stream(
 ) -> Result<Response> {
     let from = parameters.remove("from").filter(|from| from != "now").map(|from| from.parse::<u64>());
     let from = from.transpose().map_err(|_| invalid("from must be a revision or now"))?;
+    let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
     if !parameters.is_empty() {
-        return Err(invalid("an event stream takes only the parameter from"));
+        return Err(invalid("an event stream takes only the parameters from and preview"));
     }
     let resumed = resumed_places(headers)?;
     let place = |partition| match &resumed {
@@ -80,7 +83,8 @@ pub(super) async fn stream(
         let gap = Refusal::new(Code::Compacted, "Last-Event-ID has no position in some of the partitions");
         first.push_str(&refusal_frame("compacted", &gap));
     }
-    let events = Events { collection, captured, watch, access, _seat: seat };
+    metrics::counter!("odgm_http_event_streams_total").increment(1);
+    let events = Events { collection, captured, preview, watch, access, _seat: seat };
     let rest = stream::unfold(Some(events), async |events| {
         let mut events = events?;
         let (frame, continues) = events.next_frame().await?;
@@ -116,7 +120,9 @@ impl Events {
         let id = encode_id(self.watch.places());
         let (frame, continues) = match next {
             Ok(Ok(next)) => {
-                return Some((Box::new(frame::pieces(&self.collection, &self.captured, &id, next?.1)), true));
+                let pieces = frame::pieces(&self.collection, &self.captured, self.preview, &id, next?.1);
+                metrics::counter!("odgm_http_events_total").increment(1);
+                return Some((Box::new(pieces), true));
             }
             Ok(Err(ClientError::Refused(gap))) if gap.code == Code::Compacted => {
                 (refusal_frame("compacted", &gap), true)

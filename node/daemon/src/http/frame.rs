@@ -11,28 +11,39 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
+use super::preview::{self, Preview};
 use crate::json;
 
 /// The bytes of a value in one piece. A multiple of 3, so that base64 needs no padding in between.
 const PIECE_BYTES: usize = 12 << 10;
 
+/// Returns a change as JSON.
+pub(super) fn change_json(
+    collection: &CollectionName,
+    captured: &CapturedNames,
+    preview: Option<Preview>,
+    mut event: Event,
+) -> Value {
+    let cut = preview.map(|preview| preview.cut(&mut event.found.value));
+    captured.named(&event.key, preview::insert(cut, json::timed_event_json(collection, &event)))
+}
+
 /// Returns the pieces of an event's frame.
 pub(super) fn pieces(
     collection: &CollectionName,
     captured: &CapturedNames,
+    preview: Option<Preview>,
     id: &str,
     mut event: Event,
 ) -> impl Iterator<Item = Bytes> + use<> {
-    let mut rest = if event.found.value.len() > PIECE_BYTES {
+    let mut rest = if preview.is_none() && event.found.value.len() > PIECE_BYTES {
         std::mem::take(&mut event.found.value)
     } else {
         Bytes::new()
     };
-    let (mut data, is_text) = (
-        captured.named(&event.key, json::timed_event_json(collection, &event)),
-        std::str::from_utf8(&rest).is_ok(),
-    );
     let start = format!("id: {id}\nevent: {}\ndata: ", json::event_kind(&event));
+    let (mut data, is_text) =
+        (change_json(collection, captured, preview, event), std::str::from_utf8(&rest).is_ok());
     let (first, last) = match data.as_object_mut().filter(|_| !rest.is_empty()) {
         None => (format!("{start}{data}\n\n"), None),
         Some(members) => {
@@ -79,7 +90,8 @@ mod tests {
                 timestamp: None,
             };
             let event = Event { partition: Partition(0), key: "o".parse().unwrap(), deleted: false, found };
-            let pieces: Vec<_> = pieces(&collection, &CapturedNames::default(), "7", event.clone()).collect();
+            let pieces: Vec<_> =
+                pieces(&collection, &CapturedNames::default(), None, "7", event.clone()).collect();
             assert!(pieces.iter().all(|piece| piece.len() <= 2 * PIECE_BYTES));
             let frame = String::from_utf8(pieces.concat()).unwrap();
             let data = frame.strip_prefix("id: 7\nevent: put\ndata: ").unwrap().strip_suffix("\n\n").unwrap();

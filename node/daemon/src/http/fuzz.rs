@@ -21,6 +21,7 @@ pub const SEEDS: &[&str] = &[
     "/odgm/@admin/collections/a?op=create\nhost:[::1]:8090\norigin:http://[::1]:8090\nsec-fetch-site:same-origin",
     "/odgm/@meta/default\nuser-agent:Mozilla/5.0\nhost:grid.example.",
     "/odgm/default/**",
+    "/odgm/default/*/*?where=/a%3C2+AND+%22/b%22='c'%26%26/d=e+and+%C3%BC",
 ];
 
 /// Decodes a request in the format of [`SEEDS`]. Returns whether its target is valid.
@@ -50,6 +51,7 @@ pub fn request(bytes: &[u8]) -> bool {
         assert!(id.bytes().all(|byte| byte.is_ascii_hexdigit() || b".-".contains(&byte)), "{id:?}");
     }
     let Ok(mut pairs) = parse_parameters(request.uri()) else { return false };
+    let _ = super::lines::translate_filter(&mut pairs);
     let _ = headers::add_request_id(given, &mut pairs);
     let joined = parameters::join(pairs.iter().map(|(name, value)| (name.as_str(), value.clone())));
     assert_eq!(parameters::pairs(&joined).as_ref(), Ok(&pairs));

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
 use odgm_shard_client::Reserved;
+use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, End, Plane};
@@ -16,6 +17,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::streamed;
 use super::error::{HttpError, Result};
+use super::frame::change_json;
+use super::headers::invalid;
+use super::newest::Newest;
+use super::preview::{self, Preview};
 use super::seats::{Occupied, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
@@ -38,6 +43,10 @@ struct Lines {
     /// The number of keys per partition; `None` if each partition is requested once, with unchanged parameters.
     limit: Option<u64>,
     wants_end: bool,
+    /// Whether the keys are only counted, here, because the shards cannot match their own names.
+    counts_names: bool,
+    preview: Option<Preview>,
+    newest: Option<Newest>,
     /// The progress in the first remaining partition, after its first page.
     progress: Option<Progress>,
 }
@@ -67,11 +76,20 @@ pub(super) async fn stream(
         }
         (None, None) => 0..layout,
     };
+    translate_filter(&mut parameters)?;
+    let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
+    let newest = if objects.plane == Plane::Event { Newest::take(&mut parameters, preview)? } else { None };
+    let matches_names = objects.captured.is_narrowed() && objects.object().is_none();
+    let counts_names = matches_names && parameters.get("count").is_some_and(|count| count == "1");
+    if counts_names {
+        parameters.remove("count");
+        parameters.extend(["keys", "end"].map(|flag| (flag.to_owned(), "1".to_owned())));
+    }
     let is_one_page = OF_ONE_PAGE.iter().any(|name| parameters.contains_key(*name));
-    if is_one_page && objects.captured.is_narrowed() && objects.object().is_none() {
+    if is_one_page && matches_names {
         return Err(HttpError::new(
             Code::Unsupported,
-            "totals and packs do not match the own names of captured keys",
+            "aggregates and packs do not match the own names of captured keys",
         ));
     }
     let wants_end = match parameters.remove("end").as_deref() {
@@ -82,7 +100,19 @@ pub(super) async fn stream(
     // The node refuses an invalid limit.
     let limit =
         parameters.get("limit").map_or(Some(u64::MAX), |limit| limit.parse().ok()).filter(|_| !is_one_page);
-    let mut lines = Lines { site, objects, parameters, layout, partitions, limit, wants_end, progress: None };
+    let mut lines = Lines {
+        site,
+        objects,
+        parameters,
+        layout,
+        partitions,
+        limit,
+        wants_end,
+        counts_names,
+        preview,
+        newest,
+        progress: None,
+    };
     // The first page decides the status. A later refusal is the last line.
     let first = lines.page().await?;
     let rest = stream::unfold((lines, seat), async |(mut lines, seat)| {
@@ -96,6 +126,16 @@ pub(super) async fn stream(
         Some((page, (lines, seat)))
     });
     Ok(([(header::CONTENT_TYPE, "application/jsonl")], streamed(first, rest)).into_response())
+}
+
+/// Turns a `where` that is given as text into the JSON that the shards take.
+pub(super) fn translate_filter(parameters: &mut Parameters) -> Result<()> {
+    if let Some(text) = parameters.get_mut("where").filter(|text| !text.trim_start().starts_with('[')) {
+        let filter =
+            Filter::from_text(text).map_err(|problem| invalid(&format!("invalid filter: {problem}")))?;
+        *text = filter.to_string();
+    }
+    Ok(())
 }
 
 impl Lines {
@@ -133,21 +173,25 @@ impl Lines {
         if let Some(earlier) = &earlier {
             parameters.insert(if is_replay { "from" } else { "cursor" }.into(), earlier.next.clone());
         }
-        let (mut lines, mut end) = self.fetch(&parameters).await?;
+        let (mut lines, mut end) = match self.newest {
+            Some(newest) => newest.read(|from| self.fetch_from(parameters.clone(), from)).await?,
+            None => self.fetch(&parameters).await?,
+        };
         if end.partitions != self.layout {
             return Err(former_partition(end.partitions).into());
         }
         if self.objects.captured.is_narrowed() && self.limit.is_some() {
             end.count = lines.len() as u64;
         }
+        if self.counts_names {
+            lines.clear();
+        }
         end.count += listed;
         let revision = earlier.map_or(end.revision, |earlier| earlier.revision);
         let has_more = |next: &String| !is_replay || next.parse().is_ok_and(|next: u64| next <= revision);
-        match end
-            .next
-            .clone()
-            .filter(|next| has_more(next) && self.limit.is_some_and(|limit| end.count < limit))
-        {
+        match end.next.clone().filter(|next| {
+            has_more(next) && self.newest.is_none() && self.limit.is_some_and(|limit| end.count < limit)
+        }) {
             Some(next) => self.progress = Some(Progress { count: end.count, next, revision }),
             None => {
                 self.partitions.start += 1;
@@ -157,33 +201,38 @@ impl Lines {
         Ok(lines.iter().map(|line| format!("{line}\n")).collect())
     }
 
+    async fn fetch_from(
+        &self,
+        mut parameters: Parameters,
+        from: Option<String>,
+    ) -> Result<(Vec<Value>, End)> {
+        parameters.extend(from.map(|from| ("from".to_owned(), from)));
+        self.fetch(&parameters).await
+    }
+
     async fn fetch(&self, parameters: &Parameters) -> Result<(Vec<Value>, End)> {
         let Objects { collection, pattern, plane, captured, .. } = &self.objects;
         let partition = Partition(self.partitions.start);
         if *plane == Plane::Event {
             let (events, end) =
                 self.site.client.replay_raw((collection, partition), pattern, parameters).await?;
-            return Ok((
-                events
-                    .iter()
-                    .filter(|event| captured.selects(&event.key))
-                    .map(|event| captured.named(&event.key, json::timed_event_json(collection, event)))
-                    .collect(),
-                end,
-            ));
+            let selected = events.into_iter().filter(|event| captured.selects(&event.key));
+            let line = |event| change_json(collection, captured, self.preview, event);
+            return Ok((selected.map(line).collect(), end));
         }
         let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
-        let line = |listed: &odgm_shard_client::Listed| {
+        let line = |mut listed: odgm_shard_client::Listed| {
+            let cut = self.preview.map(|preview| preview.cut(&mut listed.found.value));
             let mut shown =
                 json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values);
             if parameters.contains_key("step") {
-                shown["time"] = json!(json::step_time(listed));
+                shown["time"] = json!(json::step_time(&listed));
             } else if captured.is_series() {
-                shown["time"] = json!(json::sample_time(listed));
+                shown["time"] = json!(json::sample_time(&listed));
             }
-            captured.named(&listed.key, shown)
+            captured.named(&listed.key, preview::insert(cut, shown))
         };
-        Ok((keys.iter().filter(|listed| captured.selects(&listed.key)).map(line).collect(), end))
+        Ok((keys.into_iter().filter(|listed| captured.selects(&listed.key)).map(line).collect(), end))
     }
 }

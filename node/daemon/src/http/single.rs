@@ -13,6 +13,8 @@ use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::request::Body;
 use odgm_shard_protocol::protocol::{Attachment, Code, Plane, Refusal};
+use odgm_shard_server::ntp::unix_ms;
+use odgm_shard_server::runtime::{Runtime, TokioRuntime};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Sample;
 use serde_json::json;
@@ -21,10 +23,14 @@ use super::body::receive;
 use super::conditions::{Conditions, Tag};
 use super::error::{HttpError, Result};
 use super::headers::{ATTACHMENT, add_request_id};
+use super::preview::Preview;
 use super::seats::{Kind, Seat, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 use super::write;
+
+/// The longest preview of one key: the size limit of a value.
+const MAX_PREVIEW_BYTES: usize = 8 << 20;
 
 pub(super) async fn read(
     site: &Site,
@@ -34,6 +40,7 @@ pub(super) async fn read(
 ) -> Result<Response> {
     // A response cannot be left out.
     parameters.remove("missing");
+    let preview = Preview::take(&mut parameters, MAX_PREVIEW_BYTES)?;
     let sample = site.client.send_raw(request(site, objects, parameters).await?).await?;
     let numbers = numbers(&sample)?;
     let mut described = describe(&numbers);
@@ -48,7 +55,12 @@ pub(super) async fn read(
     );
     let attachment = HeaderValue::try_from(STANDARD.encode(&numbers.user)).ok().filter(|it| !it.is_empty());
     described.extend(attachment.map(|attachment| (ATTACHMENT, attachment)));
-    Ok((described, reserved.attach(sample.payload.unwrap_or_default())).into_response())
+    let mut value = sample.payload.unwrap_or_default();
+    if let Some(preview) = preview {
+        described.insert("odgm-size", value.len().into());
+        value.truncate(preview.start(&value).len());
+    }
+    Ok((described, reserved.attach(value)).into_response())
 }
 
 pub(super) async fn command(
@@ -147,6 +159,7 @@ fn describe(numbers: &Attachment) -> HeaderMap {
         ("odgm-created-revision", numbers.created_revision),
         ("odgm-version", numbers.version),
         ("odgm-expires-unix-ms", numbers.expires_unix_ms),
+        ("odgm-ttl-ms", numbers.expires_unix_ms.saturating_sub(unix_ms(TokioRuntime::wall_clock()))),
     ];
     let known = fields.into_iter().filter(|(_, number)| *number != 0);
     let mut headers: HeaderMap =

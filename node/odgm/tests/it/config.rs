@@ -257,6 +257,7 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("http.token_file", "{}", None),
     ("http.data", "maybe", None),
     ("http.hosts", "7", Some("['grid.example:8090']")),
+    ("http.origins", "7", Some("['*']")),
     ("http.certificate_file", "{}", None),
     ("http.key_file", "{}", Some("http.key")),
     ("http.trust_localhost", "maybe", None),
