@@ -2,20 +2,23 @@
 
 import contextlib
 import http.server
+import json
 import os
 import re
 import shutil
 import socket
+import struct
 import subprocess
 import threading
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
 import odgm
 import pytest
 from nodes import DEADLINE, REPOSITORY, Node, free_port, prepare_cluster, running, until
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
 
 ROBOTS = {
     "name": "robots",
@@ -29,10 +32,13 @@ VIEWS = {
     "overview": ("", "odgm-2"),
     "partitions": ("partitions", "Partition 7"),
     "collections": ("collections", "battery: /battery"),
-    "objects": ("browse?collection=robots", "The first 50 keys"),
+    "objects": ("browse?collection=robots", "The first 50 keys of 120"),
+    "image": ("object?collection=default&key=floor", "PNG, 640 × 240 pixels"),
+    "binary": ("object?collection=default&key=floor/scan", "The first 1.0 KiB of"),
     "object": ("object?collection=robots&key=robot7", "put"),
     "events": ("tail?collection=robots", "live"),
 }
+SCAN = bytes(range(256)) * 1200
 expect.set_options(timeout=DEADLINE * 1000)
 
 
@@ -54,6 +60,25 @@ def page(browser: Browser) -> Iterator[Page]:
     assert not errors
 
 
+def png(width: int, height: int) -> bytes:
+    """Returns an image of black and white stripes."""
+    header = struct.pack(">IIB4x", width, height, 1)
+    pixels = zlib.compress((b"\0" + b"\xff\x0f" * (width // 16)) * height)
+    chunks = b"IHDR" + header, b"IDAT" + pixels, b"IEND"
+    return b"\x89PNG\r\n\x1a\n" + b"".join((len(it) - 4).to_bytes(4) + it + zlib.crc32(it).to_bytes(4) for it in chunks)
+
+
+def save(page: Page, text: str) -> None:
+    page.locator("textarea").fill(text)
+    page.get_by_role("button", name="Save").click()
+
+
+def stored(grid: odgm.Grid, key: str) -> odgm.Item:
+    found = grid.collection("default").get(key)
+    assert found is not None
+    return found
+
+
 def start_cluster(directory: Path) -> contextlib.AbstractContextManager[list[Node]]:
     nodes = prepare_cluster(directory, {"name": "default", "replicas": 3}, ROBOTS)
     for node in nodes:
@@ -73,6 +98,7 @@ def grid(nodes: list[Node]) -> Iterator[odgm.Grid]:
         for number in range(120):
             state = {"battery": number % 100, "status": "busy" if number % 2 else "idle", "pose": {"x": number / 4}}
             grid.collection("robots").put(f"robot{number}", state)
+        grid.collection("default").put_many({"floor": png(640, 240), "floor/name": "Hall 1", "floor/scan": SCAN})
         yield grid
 
 
@@ -87,15 +113,20 @@ def test_objects_are_paged_and_filtered(page: Page, nodes: list[Node], grid: odg
         expect(rows).to_have_count(count)
         page.get_by_role("button", name="Show more").click()
     expect(page.get_by_text("120 keys")).to_be_visible()
-    assert len(set(rows.locator("a").all_inner_texts())) == 120
+    assert rows.locator("a").all_inner_texts() == sorted(f"robot{number}" for number in range(120))
 
-    for pattern, condition, result in [
+    searches: list[tuple[str, str, str | re.Pattern[str]]] = [
         ("", "/battery < 4 and /status = idle", "4 keys"),
         ("robot11$*", "", "11 keys"),
         ("robot7", "", "1 key"),
         ("", "/battery > 100", "No key matches."),
-        ("", "battery", '"battery" is not a condition. Write one like /battery < 20.'),
-    ]:
+        ("", "/battery < 3 AND /status = 'busy'", "2 keys"),
+        ("", "/battery >= 0 && /status = idle", "The first 50 keys of 60"),
+        ("", "battery", re.compile("condition 1: expected POINTER OPERATOR VALUE")),
+        ("", "/battery < 4 or /status = idle", re.compile("'or' is not supported")),
+        ("", "/battery < 4 and status = idle", re.compile("condition 2: expected a JSON pointer")),
+    ]
+    for pattern, condition, result in searches:
         page.get_by_label("Keys").fill(pattern)
         page.get_by_label("Filter").fill(condition)
         page.keyboard.press("Enter")
@@ -122,14 +153,10 @@ def test_an_edit_keeps_the_rest_and_overwrites_nothing_unseen(page: Page, nodes:
     page.goto(f"{nodes[0].url}/#/object?collection=default&key=edited")
     expect(page.get_by_label("Value")).to_have_text('{\n  "serial": 12345678901234567891\n}')
 
-    def save(text: str) -> None:
-        page.locator("textarea").fill(text)
-        page.get_by_role("button", name="Save").click()
-
     page.get_by_role("button", name="Edit").click()
-    save("{")
+    save(page, "{")
     expect(page.get_by_role("alert")).to_have_text("The value is not valid JSON.")
-    save('{"name": "Zoë"}')
+    save(page, '{"name": "Zoë"}')
     expect(page.get_by_role("table", name="History").locator("tbody tr")).to_have_count(2)
     found = things.get("edited")
     assert found is not None
@@ -138,7 +165,7 @@ def test_an_edit_keeps_the_rest_and_overwrites_nothing_unseen(page: Page, nodes:
 
     page.get_by_role("button", name="Edit").click()
     things.put("edited", {"by": "another"})
-    save("{}")
+    save(page, "{}")
     expect(page.get_by_role("alert")).to_contain_text("has changed since you opened it")
     page.get_by_role("button", name="Cancel").click()
     expect(page.get_by_label("Value")).to_contain_text("another")
@@ -147,9 +174,125 @@ def test_an_edit_keeps_the_rest_and_overwrites_nothing_unseen(page: Page, nodes:
     page.get_by_role("link", name="New object").click()
     assert things.get("edited") is None
     page.get_by_label("Key", exact=True).fill("a b&c+ü/..")
-    save("[1]")
+    save(page, "[1]")
     expect(page.get_by_role("button", name="Edit")).to_be_visible()
     assert [item.json() for item in things.list("a b&c+ü/..")] == [[1]]
+
+
+def test_an_edit_keeps_the_deadline_whatever_the_browsers_clock(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    def deadline() -> int:
+        return int(json.loads(nodes[0].http("/odgm/default/*/mission$*")).get("expires_unix_ms", 0))
+
+    grid.collection("default").put("mission", "aisle 7", ttl=1800)
+    before = deadline()
+    page.clock.set_system_time(time.time() + 3600)
+    page.goto(f"{nodes[0].url}/#/object?collection=default&key=mission")
+    for ttl, expected in ("", before), ("none", 0):
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_label("Time to live").fill(ttl)
+        save(page, "aisle 8")
+        expect(page.locator("pre")).to_have_text("aisle 8")
+        assert deadline() == pytest.approx(expected, abs=DEADLINE * 1000)
+
+
+@pytest.mark.parametrize(
+    ("busy", "attachment", "conflict"),
+    [("battery", b"", None), ("config", b"", "The key has changed"), ("battery", b"kept", "changes too often")],
+)
+def test_an_entry_is_edited_while_its_object_changes_before_every_write(
+    page: Page, nodes: list[Node], grid: odgm.Grid, busy: str, attachment: bytes, conflict: str | None
+) -> None:
+    def interfere(route: Route) -> None:
+        if route.request.method != "GET":
+            grid.collection("default").put(f"busy/{busy}", "theirs")
+        route.continue_()
+
+    grid.collection("default").put("busy/config", "fast", attachment=attachment)
+    before = stored(grid, "busy/config")
+    page.goto(f"{nodes[0].url}/#/object?collection=default&key=busy/config")
+    page.get_by_role("button", name="Edit").click()
+    page.route("**/odgm/**", interfere)
+    grid.collection("default").put("busy/battery", "80")
+    save(page, "mine")
+    if conflict:
+        expect(page.get_by_role("alert")).to_contain_text(conflict)
+        expect(page.get_by_label("Stored now")).to_have_text(["theirs"] if busy == "config" else [])
+        assert stored(grid, "busy/config").value != b"mine"
+        page.get_by_role("button", name="Overwrite").click()
+    expect(page.locator("pre")).to_have_text("mine")
+    after = stored(grid, "busy/config")
+    assert (after.encoding, after.attachment) == (before.encoding, attachment)
+    page.unroute_all(behavior="wait")
+
+
+def test_an_unseen_entry_is_deleted_only_on_request(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    grid.collection("default").put("doomed", "1")
+    page.goto(f"{nodes[0].url}/#/object?collection=default&key=doomed")
+    page.get_by_role("button", name="Delete").click()
+    grid.collection("default").put("doomed/new", "2")
+    page.get_by_role("button", name="Yes, delete").click()
+    expect(page.locator(".notice")).to_contain_text("The object has changed")
+    assert stored(grid, "doomed/new").value == b"2"
+    page.get_by_role("button", name="Delete anyway").click()
+    until(lambda: grid.collection("default").get("doomed/new") is None)
+
+
+def test_ids_are_ordered_by_their_bytes(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    ids = [f"id{start}{end}" for start in ("A", "a", "ü", "\uff21", "😀") for end in ("", "-", "0")]
+    keys = [key for name in ids for key in (name, f"{name}/z")]
+    grid.collection("default").put_many(dict.fromkeys(keys, "1"))
+    page.goto(f"{nodes[0].url}/#/browse?collection=default&pattern=id$*/**")
+    expect(page.locator("tbody a")).to_have_text(keys)
+
+
+def test_only_what_is_shown_is_transferred(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    grid.collection("default").put("large", b"\xff" * 1_000_000)
+    for number in range(150):
+        grid.collection("default").put("pose", f"{number}:" + "p" * 2000)
+    page.goto(nodes[0].url)
+    for view, text, limit in [
+        ("browse?collection=default&pattern=large$*", "binary, 976.6 KiB", 5_000),
+        ("object?collection=default&key=large", "The first 1.0 KiB", 300_000),
+        ("object?collection=default&key=pose", "The last 100 changes", 60_000),
+    ]:
+        page.evaluate("performance.clearResourceTimings()")
+        page.goto(f"{nodes[0].url}/#/{view}")
+        expect(page.locator("main")).to_contain_text(text)
+        expect(page.locator("main")).not_to_contain_text("Loading")
+        sizes = page.evaluate("performance.getEntriesByType('resource').map((it) => [it.name, it.decodedBodySize])")
+        assert 0 < sum(size for url, size in sizes if "/odgm/" in url) < limit, sizes
+    assert [int(text.split(":")[0]) for text in page.locator("tbody code").all_inner_texts()] == [*range(149, 49, -1)]
+
+
+def test_entries_are_listed_and_values_downloaded(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    page.goto(f"{nodes[0].url}/#/object?collection=default&key=floor")
+    expect(page.get_by_role("table", name="Entries").locator("a")).to_have_text(["floor/name", "floor/scan"])
+    for link, text, name, content in [
+        ("floor/scan", "00 01 02", "floor_scan.bin", SCAN),
+        ("floor", "PNG, 640", "floor.png", png(640, 240)),
+    ]:
+        page.get_by_role("link", name=link, exact=True).click()
+        expect(page.locator("main")).to_contain_text(text)
+        with page.expect_download() as download:
+            page.get_by_role("button", name="Download").click()
+        assert (download.value.suggested_filename, download.value.path().read_bytes()) == (name, content)
+
+
+def test_only_raster_images_of_a_sane_size_are_drawn(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    drawing = '<svg xmlns="http://www.w3.org/2000/svg" onload="alert(1)"/>'
+    for key, value, encoding, text, images in [
+        ("vector", drawing.encode(), "image/svg+xml", "Download", 0),
+        ("damaged", png(16, 16)[:8] + MARKUP.encode(), "image/png", "The image is damaged", 0),
+        ("vast", png(8000, 8000), "image/png", "too large to show: 8000 × 8000", 0),
+        ("disguised", png(16, 16) + MARKUP.encode() + SCAN, "text/html", "PNG, 16 × 16", 1),
+    ]:
+        grid.collection("default").put(key, value, encoding=encoding)
+        page.goto(f"{nodes[0].url}/#/object?collection=default&key={key}")
+        expect(page.locator("main")).to_contain_text(text)
+        assert page.locator("main img, main svg").count() == images
+    tab = page.context.new_page()
+    tab.goto(str(page.locator("main img").get_attribute("src")))
+    assert tab.evaluate("document.contentType") == "image/png"
 
 
 def test_the_tail_shows_changes_as_text(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
@@ -208,7 +351,7 @@ def test_the_keyboard_reaches_an_object(page: Page, nodes: list[Node], grid: odg
     for target, text in [
         ("Collections", "battery: /battery"),
         ("Objects of robots", "first 50"),
-        ("robot7", "History"),
+        ("robot1", "History"),
     ]:
         for _ in range(80):
             page.keyboard.press("Tab")
@@ -269,7 +412,7 @@ def test_a_user_gets_only_what_the_roles_allow(page: Page, tmp_path: Path) -> No
         expect(page.get_by_role("button", name="Edit")).to_be_visible()
         page.get_by_role("button", name="Sign out admin").click()
         log_in("reader", "pässword of reader")
-        expect(page.locator(".actions")).to_have_text("You may not change this key.")
+        expect(page.locator(".actions > *")).to_have_text(["Download", "You may not change this key."])
         page.get_by_role("link", name="Overview").click()
         expect(page.locator("main")).to_contain_text("Only administrators")
 
@@ -315,6 +458,9 @@ def test_captured_keys_are_found_by_their_own_names(page: Page, tmp_path: Path) 
         page.goto(f"{node.url}/#/browse?collection=fleet&pattern=fleet/r7/pose")
         page.get_by_role("link", name="fleet/r7/pose").click()
         expect(page.get_by_label("Value")).to_have_text("87")
+        fleet.put_many({fleet.stored_key(f"fleet/r{n}/{name}"): "1" for n in range(60) for name in ("pose", "load")})
+        page.goto(f"{node.url}/#/browse?collection=fleet&pattern=fleet/**/pose")
+        expect(page.locator(".footer p")).to_have_text("The first 50 keys of 60")
 
 
 def test_an_event_source_survives_the_limit(page: Page, tmp_path: Path) -> None:

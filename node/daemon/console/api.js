@@ -82,6 +82,13 @@ export async function* lines(path, signal) {
   }
 }
 
+/** @type {(path: string, signal: AbortSignal) => Promise<any[]>} */
+export async function records(path, signal) {
+  const all = [];
+  for await (const record of lines(path, signal)) all.push(record);
+  return all;
+}
+
 /**
  * Yields server-sent events. `EventSource` cannot send a login.
  * @type {(path: string, id: string, signal: AbortSignal) => AsyncGenerator<Record<string, string>>}

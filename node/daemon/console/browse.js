@@ -1,50 +1,11 @@
 // The object browser: the keys of a collection that match a pattern and a filter.
 
-import { json, lines, selection, url } from "./api.js";
+import { json, selection, url } from "./api.js";
 import { card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { counted, isJson, keyOf, nameOf, preview } from "./format.js";
+import { bytes, count, counted, keyOf, nameOf, preview } from "./format.js";
+import { ordered, PAGE, total } from "./listing.js";
 
-const PAGE = 50;
-const HEADINGS = ["Key", "Value", "#Partition", "#Revision"];
-const OPERATORS = { "=": "eq", "==": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge" };
-
-/**
- * Translates `/battery < 20 and /status = idle` into the `where` parameter.
- * @type {(text: string) => string}
- */
-function conditions(text) {
-  const condition = (part) => {
-    const [, pointer, operator, value] = part.trim().match(/^(\/.*?)\s*(<=|>=|!=|==?|<|>)\s*(.+)$/) ?? [];
-    if (!operator) throw new Error(`"${part}" is not a condition. Write one like /battery < 20.`);
-    return `[${JSON.stringify(pointer)},"${OPERATORS[operator]}",${isJson(value) ? value : JSON.stringify(value)}]`;
-  };
-  return text.trim() && `[${text.split(/\s+and\s+(?=\/)/).map(condition)}]`;
-}
-
-/**
- * Yields the matching keys, and requests them only as they are needed.
- * @type {(context: import("./app.js").Context, pattern: string, filter: string, onProgress: (text: string) => void) => AsyncGenerator<any>}
- */
-async function* matches({ session, collection, signal }, typed, filter, onProgress) {
-  const parameters = { where: conditions(filter), cons: "local", end: 1, limit: PAGE };
-  const { partitions, capture } = await json(url([session.root, "@meta", collection]), signal);
-  // A series is listed by its keys, not by its samples.
-  const isSeries = capture?.some(({ series }) => series);
-  const [pattern, { captured }] = selection(capture, isSeries && typed === "**" && !filter ? "*" : typed);
-  const isOneObject = !(isSeries && captured) && !(captured ?? pattern.split("/")[0]).includes("*");
-  for (let partition = 0; partition < (isOneObject ? 1 : partitions); partition++) {
-    onProgress(`Searching partition ${partition + 1} of ${partitions}…`);
-    let cursor;
-    do {
-      const page = [];
-      const path = url([session.root, collection, partition, pattern], { ...parameters, captured, cursor });
-      for await (const record of lines(path, signal)) page.push(record);
-      const end = page.pop();
-      cursor = end.next;
-      yield* page;
-    } while (cursor);
-  }
-}
+const HEADINGS = ["Key", "Value", "#Size", "#Partition", "#Revision"];
 
 /** @type {(context: import("./app.js").Context) => HTMLElement[]} */
 export function browse(context) {
@@ -59,38 +20,61 @@ export function browse(context) {
   );
   const mayWrite = session.data === "read_write" && collection;
   const create = mayWrite && h("a", { class: "button", href: route("object", { collection }) }, "New object");
-  const results = collection ? list(context, pattern || "**", filter) : empty("Choose a collection.");
-  return [h("div", { class: "heading" }, h("h1", {}, "Objects"), create), card(null, form), card(null, results)];
+  const results = card(null, empty(collection ? "Loading…" : "Choose a collection."));
+  if (collection) find(context, pattern || "**", filter.trim()).catch(failure).then((shown) => fill(results, shown));
+  return [h("div", { class: "heading" }, h("h1", {}, "Objects"), create), card(null, form), results];
 }
 
-/** @type {(context: import("./app.js").Context, pattern: string, filter: string) => HTMLElement[]} */
-function list(context, pattern, filter) {
-  const [rows, footer] = [table("Objects", HEADINGS, []), h("div", { class: "footer" }, empty("Loading…"))];
-  const found = matches(context, pattern, filter, (text) => fill(footer, empty(text)));
-  const body = rows.tBodies[0];
-  const add = (record) => {
-    const link = h("a", { href: route("object", { collection: context.collection, key: keyOf(record) }) }, nameOf(record));
-    body.append(row(HEADINGS, [link, h("code", { class: "preview" }, preview(record)), record.partition, record.revision]));
-    rows.hidden = false;
+/** @type {(context: import("./app.js").Context, typed: string, where: string) => Promise<import("./dom.js").Child>} */
+async function find(context, typed, where) {
+  const { partitions, capture } = await json(url([context.session.root, "@meta", context.collection]), context.signal);
+  const isAll = typed === "**" && !where;
+  // A series is listed by its keys, not by its samples.
+  const [pattern, { captured }] = selection(capture, isAll && capture?.some(({ series }) => series) ? "*" : typed);
+  const found = await keyTable(context, "Objects", { pattern, partitions, where, captured });
+  return found ?? empty(isAll ? "This collection is empty." : "No key matches.");
+}
+
+/**
+ * Returns a table that grows page by page, or null if no key matches.
+ * @type {(context: import("./app.js").Context, label: string, search: import("./listing.js").Search) => Promise<HTMLElement[] | null>}
+ */
+export async function keyTable(context, label, search) {
+  const found = ordered(context, search);
+  let [next, ofAll] = [await found.next(), ""];
+  if (next.done) return null;
+  const [rows, summary, button] = [table(label, HEADINGS, []), empty(), h("button", {}, "Show more")];
+  const [body, footer] = [rows.tBodies[0], h("div", { class: "footer" }, summary, button)];
+  const summarize = () => {
+    const shown = counted(body.rows.length, "key");
+    fill(summary, next.done ? shown : `The first ${shown}${ofAll}`);
   };
   const more = async () => {
     const first = body.rows.length;
-    let isDone = false;
-    try {
-      while (!isDone && body.rows.length < first + PAGE) {
-        const { value, done } = await found.next();
-        isDone = done;
-        if (!done) add(value);
-      }
-      const none = pattern === "**" && !filter ? "This collection is empty." : "No key matches.";
-      const summary = body.rows.length ? `${isDone ? "" : "The first "}${counted(body.rows.length, "key")}` : none;
-      fill(footer, empty(summary), !isDone && h("button", { onclick: more }, "Show more"));
-      if (first) body.rows[first]?.querySelector("a").focus();
-    } catch (error) {
-      fill(footer, failure(error));
+    button.disabled = true;
+    while (!next.done && body.rows.length < first + PAGE) {
+      body.append(row(HEADINGS, cells(next.value)));
+      next = await found.next();
     }
+    Object.assign(button, { disabled: false, hidden: next.done });
+    summarize();
+    if (first) body.rows[first].querySelector("a").focus();
   };
-  rows.hidden = true;
-  more();
+  button.addEventListener("click", () => more().catch((error) => fill(footer, failure(error))));
+  await more();
+  if (!next.done) {
+    total(context, search)
+      .then((all) => ` of ${all.isExact ? "" : "at least "}${count(all.count)}`, (error) => ` (no total: ${error.message})`)
+      .then((text) => {
+        ofAll = text;
+        summarize();
+      });
+  }
   return [rows, footer];
+}
+
+/** @type {(record: any) => import("./dom.js").Child[]} */
+function cells(record) {
+  const link = h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(record));
+  return [link, h("code", { class: "preview" }, preview(record)), bytes(record.size), record.partition, record.revision];
 }

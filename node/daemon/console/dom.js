@@ -115,15 +115,23 @@ export const route = (view, parameters) =>
   `#/${view}?${new URLSearchParams(Object.entries(parameters).filter(([, value]) => value))}`;
 
 /**
+ * Opens a view, even if it is the current one.
+ * @type {(view: string, parameters: Record<string, string>) => void}
+ */
+export function go(view, parameters) {
+  const next = route(view, parameters);
+  if (next === location.hash) dispatchEvent(new HashChangeEvent("hashchange"));
+  location.hash = next;
+}
+
+/**
  * A form that opens a view with the values of its fields, so that every view has an address.
  * @type {(view: string, ...content: Child[]) => HTMLElement}
  */
 export function searchForm(view, ...content) {
   const onsubmit = (event) => {
     event.preventDefault();
-    const next = route(view, Object.fromEntries(new FormData(event.target)));
-    if (next === location.hash) dispatchEvent(new HashChangeEvent("hashchange"));
-    location.hash = next;
+    go(view, Object.fromEntries(new FormData(event.target)));
   };
   return h("form", { class: "controls", onsubmit }, content);
 }

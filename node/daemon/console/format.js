@@ -55,14 +55,17 @@ export const keyOf = ({ object, entry }) => (entry === undefined ? object : `${o
 /** @type {(record: {object: string, entry?: string, captured_key?: string}) => string} */
 export const nameOf = (record) => record.captured_key ?? keyOf(record);
 
+/** The parameter `preview` of requests whose values are shown in a table. */
+export const PREVIEW_BYTES = 240;
+
 /**
- * The start of the value of a listed key or an event.
- * @type {(record: {value?: string | null, base64?: string}) => string}
+ * The start of the value of a listed key or an event. `size` is present if the node has sent only the start.
+ * @type {(record: {value?: string | null, base64?: string, size?: number}) => string}
  */
-export function preview({ value, base64 }) {
-  if (base64 !== undefined) return `binary, ${bytes(Math.floor((base64.replace(/=+$/, "").length * 3) / 4))}`;
+export function preview({ value, base64, size }) {
+  if (base64 !== undefined) return `binary, ${bytes(size ?? Math.floor((base64.replace(/=+$/, "").length * 3) / 4))}`;
   if (value === null) return "entries only";
-  return value?.length > 240 ? `${value.slice(0, 240)}…` : (value ?? "");
+  return (size ?? value?.length) > PREVIEW_BYTES ? `${value.slice(0, PREVIEW_BYTES)}…` : (value ?? "");
 }
 
 /** @type {(text: string) => boolean} */

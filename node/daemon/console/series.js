@@ -1,6 +1,6 @@
 // One key of a series: a chart of one of its numbers, and some of its samples.
 
-import { json, lines, url } from "./api.js";
+import { json, records as readRecords, url } from "./api.js";
 import { plot } from "./chart.js";
 import { empty, failure, field, fill, h, table } from "./dom.js";
 import { counted, isJson, preview, timestamp } from "./format.js";
@@ -32,11 +32,9 @@ function pointers(value, depth = 0) {
 }
 
 /** @type {(context: Context, key: string, seconds: number, intervals: number, of?: string) => Promise<any[]>} */
-async function read({ session, collection, signal }, key, seconds, intervals, of) {
+function read({ session, collection, signal }, key, seconds, intervals, of) {
   const path = url([session.root, collection, "*", key], { _time: `[now(-${seconds}s)..]`, step: `${seconds / intervals}s` });
-  const records = [];
-  for await (const record of lines(of === undefined ? path : `${path}&of=${encodeURIComponent(of)}`, signal)) records.push(record);
-  return records;
+  return readRecords(of === undefined ? path : `${path}&of=${encodeURIComponent(of)}`, signal);
 }
 
 /** @type {(records: any[], title: string) => import("./dom.js").Child} */

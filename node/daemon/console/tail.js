@@ -2,7 +2,7 @@
 
 import { events, json, selection, sleep, url } from "./api.js";
 import { badge, card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { keyOf, nameOf, preview, timestamp } from "./format.js";
+import { keyOf, nameOf, PREVIEW_BYTES, preview, timestamp } from "./format.js";
 
 const KEPT = 200;
 const DRAW_MS = 100;
@@ -55,7 +55,8 @@ async function follow({ session, collection, signal }, pattern, { arrived, statu
     try {
       const { capture } = await json(url([session.root, "@meta", collection]), signal);
       const [keys, parameters] = selection(capture, pattern);
-      for await (const frame of events(url([session.root, "@ev", collection, "*", keys], parameters), id, signal)) {
+      const path = url([session.root, "@ev", collection, "*", keys], { ...parameters, preview: PREVIEW_BYTES });
+      for await (const frame of events(path, id, signal)) {
         id = frame.id ?? id;
         if (frame.event === "busy") break;
         if (frame.retry) fill(status, badge("live", "good"));
