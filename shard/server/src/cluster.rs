@@ -5,6 +5,7 @@
 //! them using [`membership`].
 
 pub mod answers;
+pub mod backup;
 pub mod balance;
 pub mod capture;
 pub mod collection;

@@ -43,6 +43,7 @@ mod wait;
 mod waiters;
 mod worker;
 mod write;
+pub mod write_counts;
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -160,7 +161,8 @@ impl<R: Runtime> ObjectShard<R> {
     /// See [`ObjectShard::start`].
     pub fn start_partitioned(parts: ShardParts, partitioner: Partitioner) -> Result<Arc<Self>> {
         let ShardParts { collection, partition, partitions, state, events, session, .. } = parts;
-        let metrics = Arc::new(ShardMetrics::new(&collection, partition));
+        let metrics =
+            Arc::new(ShardMetrics::new(parts.budget.traffic().write_counts().of(&collection), partition));
         let keys = Keys::new(&parts.root).map_err(|refused| Error::Invalid(refused.to_string()))?;
         let shard = ShardAddress { collection, partition, partitions };
         let encoder = ReplyEncoder::new(keys.partitioned_by(partitioner), shard, parts.incarnation);

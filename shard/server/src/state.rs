@@ -3,6 +3,7 @@
 //! It uses no clock, no randomness and no I/O other than the data layer. Time and ids are part of the
 //! command, so all replicas that apply the same log hold the same state.
 
+pub mod census;
 mod coordination;
 #[doc(hidden)]
 pub mod counters;
@@ -35,7 +36,7 @@ pub use odgm_shard_protocol::model::{
     Pointer, Record, Refusal, Resource, Retain, Retries, Selection, Settings, Share, Step, StepDone, Terms,
     TxnDone, Upkeep, Usage, change, command, selection, settings,
 };
-pub(crate) use odgm_shard_protocol::model::{claim_key, handoff, outcome};
+pub(crate) use odgm_shard_protocol::model::{Origin, claim_key, handoff, outcome};
 
 pub(crate) use expiry::EarlierClock;
 pub use expiry::Horizon;

@@ -120,6 +120,18 @@ pub struct CollectionRecord {
     /// The part of an id that selects its partition.
     #[serde(default, skip_serializing_if = "Partitioner::is_default")]
     pub partition_by: Partitioner,
+    /// The last backup. It is only displayed, so an older version may omit it when it writes the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupRecord>,
+}
+
+/// A complete backup of a collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    /// When it was completed, by the clock of a node.
+    pub unix_ms: u64,
+    /// The number of objects of the collection in it.
+    pub objects: u64,
 }
 
 /// The part of a collection in a failover between clusters.

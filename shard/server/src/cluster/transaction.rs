@@ -129,6 +129,7 @@ pub(super) fn create(
         rewound: false,
         origin: None,
         standby: None,
+        backup: None,
         storage: *storage,
         partition_by: *partition_by,
     };

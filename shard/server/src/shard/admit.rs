@@ -275,7 +275,7 @@ impl<R: Runtime> RequestHandler<R> {
             }
             Ok(None) => Admitted::Nothing,
             Err(refused) => {
-                self.metrics.sample_refused(refused.code.name());
+                self.metrics.sample_refused(&refused);
                 Admitted::Nothing
             }
         }

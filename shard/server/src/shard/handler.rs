@@ -68,6 +68,9 @@ impl<R: Runtime> RequestHandler<R> {
     /// Rejects a query and counts the rejection.
     pub(super) fn refuse(&self, plane: Plane, query: Query, refused: Refusal) {
         self.metrics.refused(plane.name(), refused.code.name());
+        if plane == Plane::Command {
+            self.metrics.command_refused(&refused);
+        }
         if refused.code.is_failure() {
             self.budget.traffic().count_failure();
         }

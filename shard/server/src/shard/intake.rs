@@ -177,7 +177,9 @@ impl Intake {
             Incoming::Parts(plane, parts) => {
                 return parts.into_iter().for_each(|part| self.reject(Incoming::Query(plane, part)));
             }
-            Incoming::Sample(_) => return self.metrics.sample_refused("BUSY"),
+            Incoming::Sample(_) => {
+                return self.metrics.sample_refused(&refusal::busy("too many requests in flight"));
+            }
             // An advanced subscriber continues with live events.
             Incoming::Cache(_) | Incoming::Flush(_) => return,
         };

@@ -1,12 +1,16 @@
 //! The metrics of the object shards. Each name is defined once, here.
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
-use odgm_shard_protocol::object::{CollectionName, Partition};
-use odgm_shard_protocol::protocol::Plane;
+use odgm_shard_protocol::object::Partition;
+use odgm_shard_protocol::protocol::{Plane, Refusal};
+
+use super::write_counts::{CollectionCounts, WriteResult, reason_of, refusing_setting};
 
 /// Requests completed, by collection, plane (`data`, `cmd`, `near`, `ev`) and `code` (`OK` or the error
 /// code).
 pub const REQUESTS: &str = "odgm_requests_total";
+/// Requests that took longer than the threshold of the node.
+pub const SLOW_REQUESTS: &str = "odgm_slow_requests_total";
 /// Batches accepted, by collection. Their requests also count in [`REQUESTS`].
 pub const BATCHES: &str = "odgm_batches_total";
 /// Plain puts and deletes accepted, by collection.
@@ -38,6 +42,7 @@ pub const LIST_SECONDS: &str = "odgm_list_seconds";
 #[derive(Debug)]
 pub(crate) struct ShardMetrics {
     collection: String,
+    counts: CollectionCounts,
     pub(crate) batches: Counter,
     pub(crate) samples: Counter,
     pub(crate) events: Counter,
@@ -55,8 +60,8 @@ pub(crate) struct ShardMetrics {
 }
 
 impl ShardMetrics {
-    pub(crate) fn new(collection: &CollectionName, partition: Partition) -> Self {
-        let collection = collection.as_str().to_owned();
+    pub(super) fn new(counts: CollectionCounts, partition: Partition) -> Self {
+        let collection = counts.collection.as_str().to_owned();
         let ok = |plane: Plane| counter!(REQUESTS, "collection" => collection.clone(), "plane" => plane.name(), "code" => "OK");
         ShardMetrics {
             batches: counter!(BATCHES, "collection" => collection.clone()),
@@ -74,6 +79,7 @@ impl ShardMetrics {
             near_ok: ok(Plane::Near),
             events_ok: ok(Plane::Event),
             collection,
+            counts,
         }
     }
 
@@ -92,8 +98,17 @@ impl ShardMetrics {
             .increment(1);
     }
 
+    /// Counts a rejected command if its collection rejects writes. Other rejections concern only their callers.
+    pub(crate) fn command_refused(&self, refused: &Refusal) {
+        if let Some(reason) = refusing_setting(refused) {
+            self.counts.add(WriteResult::Refused(reason), 1);
+        }
+    }
+
     /// Counts a rejected plain put or delete. Its sender gets no reply.
-    pub(crate) fn sample_refused(&self, code: &'static str) {
-        counter!(SAMPLES_REFUSED, "collection" => self.collection.clone(), "code" => code).increment(1);
+    pub(crate) fn sample_refused(&self, refused: &Refusal) {
+        counter!(SAMPLES_REFUSED, "collection" => self.collection.clone(), "code" => refused.code.name())
+            .increment(1);
+        self.counts.add(WriteResult::Refused(reason_of(refused)), 1);
     }
 }

@@ -2,14 +2,15 @@
 //! time. It decides nothing, so it uses the real clock even in a simulation.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::uptime;
 use serde::{Deserialize, Serialize};
 
+use super::write_counts::WriteCounts;
 use crate::replication::timeline::Append;
 
 /// Number of slow requests that are kept.
@@ -149,6 +150,7 @@ impl Interval {
 pub struct Traffic {
     buckets: [[AtomicU64; BUCKETS]; 3],
     failed: AtomicU64,
+    write_counts: Arc<WriteCounts>,
     slow_micros: AtomicU64,
     /// With the time at which each ended, oldest first.
     slow: Mutex<VecDeque<(Duration, SlowRequest)>>,
@@ -159,6 +161,7 @@ impl Default for Traffic {
         Traffic {
             buckets: [const { [const { AtomicU64::new(0) }; BUCKETS] }; 3],
             failed: AtomicU64::new(0),
+            write_counts: Arc::default(),
             slow_micros: AtomicU64::new(u64::MAX),
             slow: Mutex::default(),
         }
@@ -181,6 +184,11 @@ impl Traffic {
             latencies: self.buckets.each_ref().map(take),
             failed: self.failed.swap(0, Ordering::Relaxed),
         }
+    }
+
+    /// Returns the counts of refused writes.
+    pub fn write_counts(&self) -> &Arc<WriteCounts> {
+        &self.write_counts
     }
 
     /// Returns the last slow requests, oldest first.
@@ -209,6 +217,7 @@ impl Traffic {
         if total < self.slow_micros.load(Ordering::Relaxed) {
             return;
         }
+        metrics::counter!(super::metrics::SLOW_REQUESTS).increment(1);
         let mut stopwatch = stopwatch.clone();
         explain(&mut stopwatch);
         let request =

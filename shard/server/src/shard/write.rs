@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use odgm_shard_protocol::object::ObjectId;
-use odgm_shard_protocol::protocol::{CommandRequest, Plane, Refusal};
+use odgm_shard_protocol::protocol::{Code, CommandRequest, Plane, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
 use odgm_transport::timer::BoxFuture;
@@ -88,14 +88,14 @@ impl<R: Runtime> RequestHandler<R> {
         let outcome = R::timeout_at(deadline, self.write(command)).await;
         self.record_write(&key, &ticket, matches!(outcome, Ok(Ok(_))));
         let refused = match outcome {
-            Ok(Ok(Outcome::Refused(refused))) => Some(Refusal::from(refused).code.name()),
+            Ok(Ok(Outcome::Refused(refused))) => Some(Refusal::from(refused)),
             Ok(Ok(_)) => None,
-            Ok(Err(refused)) => Some(refused.code.name()),
-            Err(_) => Some("TIMEOUT"),
+            Ok(Err(refused)) => Some(refused),
+            Err(_) => Some(Refusal::new(Code::Timeout, "the outcome is unknown")),
         };
         match refused {
             None => self.metrics.samples.increment(1),
-            Some(code) => self.metrics.sample_refused(code),
+            Some(refused) => self.metrics.sample_refused(&refused),
         }
         drop(ticket);
         Finished::default()

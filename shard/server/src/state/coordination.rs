@@ -22,6 +22,8 @@ use crate::{Error, Result};
 
 /// The bounds of all keys of this module.
 pub(super) const ALL_ROWS: (&[u8], &[u8]) = (b"c", b"d");
+/// The bounds of the keys of the locks that have waiters.
+pub(super) const LOCK_ROWS: (&[u8], &[u8]) = (b"cl", b"cm");
 pub(super) const BUILD_POSITION: Bytes = Bytes::from_static(b"cb");
 /// The first key after all rows of unclaimed objects.
 pub(super) const UNCLAIMED_END: Bytes = Bytes::from_static(b"cv");
@@ -92,7 +94,7 @@ pub(super) fn has_unclaimed(view: &dyn DataView, now_ms: u64) -> Result<bool> {
 }
 
 pub(super) fn lock_key(object: &ObjectId) -> Bytes {
-    [b"cl", object.as_str().as_bytes()].concat().into()
+    [LOCK_ROWS.0, object.as_str().as_bytes()].concat().into()
 }
 
 pub(super) fn waiter_key(object: &ObjectId, waiter: u128) -> Bytes {

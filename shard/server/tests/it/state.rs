@@ -1,6 +1,7 @@
 //! Tests of the object table and its views against the contract and against a simple model.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod census;
 mod claims;
 mod commands;
 mod deletion;

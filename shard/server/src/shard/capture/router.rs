@@ -17,6 +17,7 @@ use crate::containment::contain;
 use crate::replication::Role;
 use crate::runtime::{CoreRuntime, Runtime};
 use crate::shard::budget::Budget;
+use crate::shard::write_counts::WriteCounts;
 
 /// A replica that is assigned to this node.
 #[derive(Debug, Clone)]
@@ -38,6 +39,7 @@ pub struct CapturingReplica {
 pub struct CaptureRouter {
     session: Arc<dyn Session>,
     budgets: Budgets,
+    counts: Arc<WriteCounts>,
     publishers: Arc<Publishers>,
     now: fn() -> Arrival,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
@@ -75,6 +77,7 @@ impl CaptureRouter {
         CaptureRouter {
             session,
             budgets,
+            counts: Arc::default(),
             publishers: Arc::default(),
             now,
             inboxes: Mutex::default(),
@@ -82,10 +85,21 @@ impl CaptureRouter {
         }
     }
 
+    /// Returns the counts of stored and dropped samples.
+    pub fn write_counts(&self) -> &WriteCounts {
+        &self.counts
+    }
+
     /// Returns the inbox of a replica.
     pub fn inbox(&self, group: GroupId, collection: &CollectionName) -> Arc<CaptureInbox> {
-        let new =
-            || CaptureInbox::new(collection.clone(), self.budgets.clone(), self.publishers.clone(), self.now);
+        let new = || {
+            CaptureInbox::new(
+                self.counts.of(collection),
+                self.budgets.clone(),
+                self.publishers.clone(),
+                self.now,
+            )
+        };
         self.inboxes.lock().unpoisoned().entry(group).or_insert_with(new).clone()
     }
 
@@ -103,7 +117,7 @@ impl CaptureRouter {
                     .entry((capture.keys().to_string(), capture.series.is_some()))
                     .or_insert_with(|| {
                         // Alerts on the increase of a counter need its initial value.
-                        DropReason::ALL.iter().for_each(|reason| reason.count(collection, 0));
+                        DropReason::ALL.iter().for_each(|reason| reason.count(&inbox.counts, 0));
                         Route { capture: capture.clone(), layouts: BTreeMap::new() }
                     });
                 route.layouts.entry(*partitions).or_default().insert(*partition, inbox.clone());
@@ -159,7 +173,7 @@ impl Route {
             // The key has no partition, and only one node should count it.
             let first = self.layouts.values().filter_map(|inboxes| inboxes.get(&Partition(0)));
             let counting = first.filter(|inbox| inbox.role() != Role::Following);
-            return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.collection, 1));
+            return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.counts, 1));
         };
         let of_layout = |(partitions, inboxes): (&u32, &'a HashMap<_, _>)| {
             inboxes.get(&self.capture.partitioner.partition(&stored.object, *partitions))
