@@ -1,6 +1,8 @@
 // Starts the console: the login, the theme, the choice of the view, and the polling of the overview.
 
+import { activity } from "./activity.js";
 import { hasLogin, json, setLogin, sleep } from "./api.js";
+import { applications } from "./applications.js";
 import { browse } from "./browse.js";
 import { collections } from "./collections.js";
 import { card, empty, failure, fill, h, update } from "./dom.js";
@@ -24,33 +26,39 @@ const POLL_MS = 1000;
 const THEME = "odgm.theme";
 /** These views are functions of the overview, and are drawn again at each poll. */
 const LIVE = new Map(Object.entries({ overview, partitions, collections }));
+/** These also need the report of the applications, which the nodes assemble only while such a view is open. */
+const REPORTS = new Map(Object.entries({ applications, activity }));
 const DATA = new Map(Object.entries({ browse, object, tail }));
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", offline: "bad" };
 
 const main = document.getElementById("view");
-const state = { session: undefined, cluster: undefined, error: undefined, view: new AbortController() };
+const state = { session: undefined, cluster: undefined, report: undefined, error: undefined, view: new AbortController() };
 
 /** @type {() => [string, URLSearchParams]} */
 function place() {
   const [name, query] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/s);
-  return [LIVE.has(name) || DATA.has(name) ? name : "overview", new URLSearchParams(query)];
+  return [LIVE.has(name) || REPORTS.has(name) || DATA.has(name) ? name : "overview", new URLSearchParams(query)];
 }
 
 /** @type {() => void} */
 function drawLive() {
-  const { cluster, error } = state;
+  const { cluster, report, error } = state;
   const [name, query] = place();
   const word = error?.status === 0 ? "offline" : cluster?.state;
   const badge = document.getElementById("state");
   Object.assign(badge, { hidden: !word, textContent: word, className: `badge ${TONES[word]}` });
-  if (!LIVE.has(name)) return;
+  if (DATA.has(name)) return;
   if (error?.status === 403) {
     const link = h("a", { href: "#/browse" }, "browse objects");
     update(main, card(null, empty("Only administrators of the cluster see this view. You can ", link, ".")));
     return;
   }
   const notice = error && failure(cluster ? new Error(`${error.message} This is its last known state.`) : error);
-  update(main, h("div", {}, notice), h("div", { class: error && "stale" }, cluster && LIVE.get(name)(cluster, query)));
+  const draw = () => {
+    if (LIVE.has(name)) return LIVE.get(name)(cluster, query);
+    return report ? REPORTS.get(name)(cluster, report, query) : !error && empty("Loading…");
+  };
+  update(main, h("div", {}, notice), h("div", { class: error && "stale" }, cluster && draw()));
 }
 
 /** @type {() => void} */
@@ -74,13 +82,17 @@ function open() {
     fill(main, DATA.get(name)({ session, cluster, collection, query, signal: state.view.signal }));
   }
   drawLive();
+  if (REPORTS.has(name) && !state.report) poll().then(drawLive);
   if (focused) ([...main.querySelectorAll("[name]")].find(({ name }) => name === focused.name) ?? main).focus();
 }
 
 /** @type {() => Promise<void>} */
 async function poll() {
   try {
-    Object.assign(state, { cluster: await json("console/overview", AbortSignal.timeout(5000)), error: undefined });
+    const [signal, needsReport] = [AbortSignal.timeout(5000), () => REPORTS.has(place()[0])];
+    const [cluster, report] = await Promise.all([json("console/overview", signal), needsReport() && json("console/applications", signal)]);
+    // The view may have changed during the requests.
+    Object.assign(state, { cluster, report: needsReport() && (report || state.report), error: undefined });
   } catch (error) {
     if (error.status === 401) location.reload();
     state.error = error;

@@ -44,14 +44,16 @@ function totals({ nodes, collections }) {
 }
 
 /** @type {(cluster: any) => HTMLElement} */
-function charts({ traffic, interval_ms }) {
+function charts({ traffic, interval_ms, collections }) {
   const series = (field) =>
     ["reads", "writes", "lists"].map((name) => ({ name, tone: name, values: traffic.map((it) => it[name][field]) }));
-  const failed = { name: "failed", tone: "failed", values: traffic.map((it) => it.failed_per_second) };
+  const rate = (name, tone) => ({ name, tone, values: traffic.map((it) => it[`${name}_per_second`]) });
+  const captures = collections.some(({ capture }) => capture?.length);
   return h(
     "div",
-    { class: "charts" },
-    chart("Requests per second", [...series("per_second"), failed], interval_ms, compact),
+    { class: captures ? "charts pairs" : "charts" },
+    chart("Requests per second", [...series("per_second"), rate("failed", "bad"), rate("refused", "warn")], interval_ms, compact),
+    captures && chart("Samples per second", [rate("captured", "good"), rate("dropped", "bad")], interval_ms, compact),
     chart("Median latency", series("p50_ms"), interval_ms, milliseconds),
     chart("99th percentile latency", series("p99_ms"), interval_ms, milliseconds),
   );

@@ -102,6 +102,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         (["collections", name], Some("promote" | "demote")) => {
             collections::set_role(admin, system, name, request).await
         }
+        (["collections", name], Some("backed_up")) => collections::record_backup(system, name, request).await,
         (["collections", name], Some("repartition")) => {
             collections::repartition(admin, system, name, request).await
         }
@@ -131,7 +132,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(
             op,
-            "create, update, delete, repartition, promote, demote, restore or restored",
+            "create, update, delete, repartition, promote, demote, backed_up, restore or restored",
         )),
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))

@@ -20,6 +20,7 @@ use crate::disk::local::LocalDisk;
 use crate::disk::state::DiskState;
 use crate::disk::stores::Stores;
 use crate::health::activity::Activity;
+use crate::health::inventory::InventoryCache;
 use crate::member::Member;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Identity;
@@ -40,6 +41,7 @@ pub(crate) struct NodeContext {
     pub(crate) access: AccessStatus,
     pub(crate) client_reach: ClientReach,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) inventory: Arc<InventoryCache>,
 }
 
 impl NodeContext {
@@ -97,7 +99,18 @@ impl NodeContext {
             survey: survey.clone(),
         });
         let client_reach = ClientReach::open(&client, &config.cluster.root)?;
-        let (access, activity) = Default::default();
-        Ok(NodeContext { member, host, disk, admin, survey, clients, access, client_reach, activity })
+        let (access, activity, inventory) = Default::default();
+        Ok(NodeContext {
+            member,
+            host,
+            disk,
+            admin,
+            survey,
+            clients,
+            access,
+            client_reach,
+            activity,
+            inventory,
+        })
     }
 }

@@ -4,10 +4,14 @@
 //! schedules, and the tick reads only their results.
 
 pub(crate) mod activity;
+pub(crate) mod applications;
 pub(crate) mod assembly;
 pub mod availability;
+pub(crate) mod changes;
 pub(crate) mod checks;
 pub(crate) mod gauges;
+pub(crate) mod inventory;
+pub mod mirrors;
 pub(crate) mod outages;
 pub mod overview;
 pub(crate) mod readiness;
@@ -17,4 +21,6 @@ pub(crate) mod sampling;
 pub(crate) mod snapshot;
 pub mod status;
 pub(crate) mod tick;
+pub(crate) mod timeline;
 pub(crate) mod view;
+pub(crate) mod writes;

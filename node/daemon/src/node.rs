@@ -176,6 +176,12 @@ impl Node {
         Arc::new(crate::clients::local_session::LocalSession(self.context.clients.clone()))
     }
 
+    /// Shows the state of a sync that runs in this process in the console. Not part of the stable interface.
+    #[doc(hidden)]
+    pub fn report_sync(&self, sync: crate::health::mirrors::Mirror) {
+        self.context.activity.report_sync(sync);
+    }
+
     /// Returns the status of the node, its shards and its storage layers.
     pub fn status(&self) -> serde_json::Value {
         status::status(&self.context)
@@ -325,11 +331,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(full_followers::follow(context.disk.clone()));
     let (supervisor, stop) = (context.host.supervisor.clone(), context.member.stop.clone());
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
-    tasks.spawn(sampling::watch(
-        context.member.clone(),
-        context.host.budget.clone(),
-        context.activity.clone(),
-    ));
+    tasks.spawn(sampling::watch(context.host.clone(), context.activity.clone()));
     tasks.spawn(admin::health::serve(context.clone()));
 }
 

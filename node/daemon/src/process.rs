@@ -5,3 +5,4 @@ pub(crate) mod open_files;
 pub(crate) mod pressure;
 pub(crate) mod tasks;
 pub mod telemetry;
+pub(crate) mod usage;

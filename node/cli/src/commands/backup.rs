@@ -1,6 +1,7 @@
 //! `odgm backup`.
 
 mod cluster;
+mod record;
 mod stopped;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,8 @@ pub(super) async fn run(common: &Common, arguments: Backup) -> Result<(), Failur
     let mut fields = describe(&header, &sections);
     (fields["file"], fields["file_bytes"]) = (json!(file.to_string()), json!(bytes));
     fields["encrypted"] = json!(!arguments.encrypt_to.is_empty());
+    let record = Box::pin(record::record(common, &header, |name| tally_of(&sections, name).objects));
+    fields["recorded"] = json!(arguments.data.is_none() && until(&stop, record).await.unwrap_or(false));
     report_omissions(common.output, &header, &mut fields);
     let mut text =
         format!("backed up {} to {file} ({})", contents(&header, &sections), progress::size(bytes));

@@ -58,10 +58,16 @@ fn show_overview(overview: &Overview) -> Result<(), Failure> {
             let [p50, p99] = [it.p50_ms, it.p99_ms].map(|ms| or_dash(ms.map(|ms| format!("{ms:.1} ms"))));
             vec![kind.to_owned(), format!("{:.1}", it.per_second), p50, p99]
         });
-    let failed = vec!["failed".to_owned(), format!("{:.1}", last.failed_per_second)];
+    let others = [
+        ("failed", last.failed_per_second),
+        ("refused writes", last.refused_per_second),
+        ("captured samples", last.captured_per_second),
+        ("dropped samples", last.dropped_per_second),
+    ];
+    let others = others.map(|(kind, rate)| vec![kind.to_owned(), format!("{rate:.1}")]);
     output::table(
         &["REQUESTS", "PER SECOND", "P50", "P99"],
-        traffic.into_iter().chain([failed]).collect(),
+        traffic.into_iter().chain(others).collect(),
         "",
     )?;
     output::line("")?;

@@ -7,9 +7,11 @@ use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
+use odgm_shard_server::cluster::records::BackupRecord;
 use odgm_shard_server::cluster::repartition::{self, Phase};
-use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, restore, standby, transaction};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, backup, restore, standby, transaction};
 use odgm_shard_server::replication::ShardState;
+use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::Operation;
 use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
@@ -216,6 +218,22 @@ pub(super) async fn set_role(
     changed.await?;
     await_shards(admin, system).await;
     describe(admin, system, name)
+}
+
+/// Records a complete backup. A retry only moves its time, so the reply is not remembered.
+pub(super) async fn record_backup(
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    #[derive(serde::Deserialize)]
+    struct Body {
+        objects: u64,
+    }
+    let (parsed, Body { objects }) = (collection_name(name)?, request.body_named(name)?);
+    let origin = request.parameter("id").unwrap_or_default();
+    let record = BackupRecord { unix_ms: unix_ms(CoreRuntime::wall_clock()), objects };
+    Ok(system.change(|map| Ok((backup::record(map, &parsed, origin, record)?, json!(record)))).await?)
 }
 
 /// Starts or cancels a repartition, and replies without waiting for it.

@@ -1,4 +1,4 @@
-//! The recent requests of this node, and the round trips to the others.
+//! The recent requests and events of this node, and the round trips to the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -8,6 +8,11 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::traffic::Interval;
 use odgm_storage::unpoisoned::Unpoisoned;
 
+use super::mirrors::Mirror;
+use super::report::WriteTotals;
+use super::timeline::Timeline;
+use super::writes::RecentWrites;
+
 /// The length of an interval.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Number of intervals that are kept: five minutes.
@@ -16,21 +21,29 @@ pub(crate) const INTERVALS: usize = 150;
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     /// Newest first.
-    intervals: Mutex<VecDeque<Interval>>,
+    intervals: Mutex<VecDeque<(Interval, WriteTotals)>>,
+    pub(crate) writes: Mutex<RecentWrites>,
+    pub(crate) timeline: Mutex<Timeline>,
+    /// The syncs that run inside this node, by collection and prefix.
+    pub(crate) syncs: Mutex<BTreeMap<(String, Option<String>), Mirror>>,
     pub(crate) round_trips: Mutex<BTreeMap<NodeId, Duration>>,
     /// Held while the replicas are read for a report or a scrape, so that a hanging disk blocks only one thread.
     pub(crate) reading: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Activity {
-    pub(crate) fn push(&self, interval: Interval) {
+    pub(crate) fn push(&self, interval: Interval, writes: WriteTotals) {
         let mut intervals = self.intervals.lock().unpoisoned();
         intervals.truncate(INTERVALS - 1);
-        intervals.push_front(interval);
+        intervals.push_front((interval, writes));
+    }
+
+    pub(crate) fn report_sync(&self, sync: Mirror) {
+        self.syncs.lock().unpoisoned().insert((sync.collection.clone(), sync.objects.clone()), sync);
     }
 
     /// Returns up to `count` intervals, newest first.
-    pub(crate) fn last(&self, count: usize) -> Vec<Interval> {
+    pub(crate) fn last(&self, count: usize) -> (Vec<Interval>, Vec<WriteTotals>) {
         self.intervals.lock().unpoisoned().iter().take(count).cloned().collect()
     }
 }

@@ -1,5 +1,6 @@
 //! Assembles the [`Overview`] from the view of this node and the reports of the nodes that it reaches.
 
+pub(crate) mod applications;
 mod collections;
 pub(crate) mod own;
 
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use crate::context::NodeContext;
 use crate::health::activity::INTERVAL;
 use crate::health::overview::{ClusterName, NodeOverview, NodeState, Overview, Requests, Traffic};
-use crate::health::report::Problem;
+use crate::health::report::{Problem, WriteTotals};
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
 use crate::peers::messages::{NodeReply, NodeRequest};
@@ -80,11 +81,28 @@ fn traffic(view: &ClusterView) -> Vec<Traffic> {
         let [p50_ms, p99_ms] = [0.5, 0.99].map(|fraction| latencies.quantile(fraction).map(milliseconds));
         Requests { per_second: rate(latencies.count()), p50_ms, p99_ms }
     };
-    let point = |interval: &Interval| {
+    let point = |(age, interval): (usize, &Interval)| {
+        let total = |count: fn(&WriteTotals) -> u64| {
+            rate(
+                view.reports
+                    .values()
+                    .filter_map(|report| report.writes.get(age))
+                    .map(count)
+                    .fold(0, u64::saturating_add),
+            )
+        };
         let [reads, writes, lists] = interval.latencies.each_ref().map(summary);
-        Traffic { reads, writes, lists, failed_per_second: rate(interval.failed) }
+        Traffic {
+            reads,
+            writes,
+            lists,
+            failed_per_second: rate(interval.failed),
+            refused_per_second: total(|it| it.refused),
+            captured_per_second: total(|it| it.captured),
+            dropped_per_second: total(|it| it.dropped),
+        }
     };
-    sums.iter().map(point).collect()
+    sums.iter().enumerate().map(point).collect()
 }
 
 /// Returns the slow requests of this node, oldest first.

@@ -144,6 +144,8 @@ impl Availability {
             problems.push(Problem::warning(format!("absent nodes: {}", listed(&self.absent)), remedy));
         }
         problems.extend(of_nodes.into_iter().chain(self.risks.clone()));
+        let mut seen = BTreeSet::new();
+        problems.retain(|problem| seen.insert(problem.message.clone()));
         problems.sort_by_key(|problem| !problem.is_outage);
         problems
     }
@@ -152,7 +154,7 @@ impl Availability {
         self.outages().into_iter().map(|problem| problem.message).collect()
     }
 
-    fn outages(&self) -> Vec<Problem> {
+    pub(super) fn outages(&self) -> Vec<Problem> {
         let (node, mut problems) = (&self.node, Vec::new());
         let absent = format!("absent nodes: {}", listed(&self.absent));
         let mut shards = self.without_majority.clone();

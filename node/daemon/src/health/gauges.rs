@@ -1,6 +1,8 @@
 //! The metrics that are read from the state of the node at each scrape, so that the series of a deleted collection
 //! or a removed node disappear.
 
+mod applications;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use crate::health::assembly::own;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
 use crate::process::telemetry::render_once;
+use crate::process::usage;
 
 /// How long a scrape waits for the sizes of the replicas.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,8 +40,15 @@ impl Gauges {
                 tokio::task::spawn_blocking(move || (render_once(|| set_from_replicas(&context)), turn).0);
             read.await.ok()
         };
-        let replicas = self.runtime.block_on(async { tokio::time::timeout(READ_TIMEOUT, reading).await });
-        render_once(|| set_from_memory(&self.context)) + &replicas.ok().flatten().unwrap_or_default()
+        let inventory = self.context.inventory.get(&self.context.member, READ_TIMEOUT);
+        let (replicas, inventory) = self
+            .runtime
+            .block_on(async { tokio::join!(tokio::time::timeout(READ_TIMEOUT, reading), inventory) });
+        let others = render_once(|| {
+            set_from_memory(&self.context);
+            inventory.as_deref().into_iter().for_each(applications::set_from_inventory);
+        });
+        others + &replicas.ok().flatten().unwrap_or_default()
     }
 }
 
@@ -55,9 +65,8 @@ fn set_from_memory(context: &NodeContext) {
         .set(u8::from(node.system.is_some() && !availability.lacks_majority()));
     gauge!("odgm_sessions").set(resources.sessions as f64);
     gauge!("odgm_inflight_bytes").set(context.host.budget.taken_bytes() as f64);
-    if let Some(bytes) = resources.memory_bytes {
-        gauge!("process_resident_memory_bytes").set(bytes as f64);
-    }
+    usage::metrics().for_each(|(name, value)| gauge!(name).set(value));
+    applications::set_from_snapshot(node);
     let leaderless =
         |collection: &str| gauge!("odgm_partitions_leaderless", "collection" => collection.to_owned());
     for (name, collection) in &node.records.collections {
@@ -70,6 +79,7 @@ fn set_from_memory(context: &NodeContext) {
 
 fn set_from_replicas(context: &NodeContext) {
     let (records, mut lags) = (context.member.records(), BTreeMap::new());
+    let mut fullest = BTreeMap::new();
     for (_, running) in context.member.shards.all() {
         let (replica, labels) = (own::replica(&running), [("collection", running.collection.to_string())]);
         // Only the serving replica counts, so that the sum over the nodes is the size of the collection.
@@ -78,10 +88,24 @@ fn set_from_replicas(context: &NodeContext) {
         gauge!("odgm_collection_objects", &labels).increment(served(replica.objects));
         gauge!("odgm_collection_bytes", &labels).increment(served(replica.bytes));
         gauge!("odgm_collection_disk_bytes", &labels).increment(replica.disk_bytes as f64);
+        let quota = running.limits.borrow().quota;
+        let partitions =
+            records.collections.get(&running.collection).map_or(1, |it| it.record.spec.partitions.max(1));
+        for (resource, used, limit) in
+            [("objects", replica.objects, quota.objects), ("bytes", replica.bytes, quota.bytes)]
+        {
+            let Some(share) = limit.map(|limit| limit.div_ceil(partitions.into()).max(1)) else { continue };
+            let ratio: &mut f64 = fullest.entry((running.collection.clone(), resource)).or_default();
+            *ratio = ratio.max(served(used) / share as f64);
+        }
         for (peer, lag, _) in replica.followers {
             let worst: &mut u64 = lags.entry((running.collection.clone(), peer)).or_default();
             *worst = lag.max(*worst);
         }
+    }
+    for ((collection, resource), ratio) in fullest {
+        gauge!("odgm_quota_used_ratio", "collection" => collection.to_string(), "resource" => resource)
+            .set(ratio);
     }
     for ((collection, peer), lag) in lags {
         gauge!("odgm_replica_lag_entries", "collection" => collection.to_string(), "peer" => records.name_of(peer))

@@ -39,13 +39,13 @@ pub(crate) struct OutageLog {
 }
 
 impl OutageLog {
-    /// Checks the availability if a check is due, and logs the result.
-    pub(crate) fn update(&mut self, node: &NodeSnapshot) {
+    /// Checks the availability if a check is due, and logs and returns the result.
+    pub(crate) fn update(&mut self, node: &NodeSnapshot) -> Option<Availability> {
         let is_recent = |(at, peers): &(Duration, Vec<NodeId>)| {
             node.now < *at + CHECK_INTERVAL && node.peers.keys().eq(peers)
         };
         if self.checked.as_ref().is_some_and(is_recent) {
-            return;
+            return None;
         }
         self.checked = Some((node.now, node.peers.keys().copied().collect()));
         let view = Availability::of(node);
@@ -61,6 +61,7 @@ impl OutageLog {
             }
             None => {}
         }
+        Some(view)
     }
 
     /// A shard that loses its majority is logged immediately, regardless of earlier warnings.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use odgm_shard_server::cluster::NodeRecord;
+use odgm_shard_server::cluster::records::BackupRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use uuid::Uuid;
@@ -90,6 +91,7 @@ pub struct CollectionOverview {
     pub disk_bytes: Option<u64>,
     pub is_restoring: bool,
     pub is_repartitioning: bool,
+    pub backup: Option<BackupRecord>,
     pub shards: Vec<ShardOverview>,
     /// Passed through, so that a reader need not know the settings of later versions.
     #[serde(flatten)]
@@ -137,6 +139,10 @@ pub struct Traffic {
     pub writes: Requests,
     pub lists: Requests,
     pub failed_per_second: f64,
+    /// Writes that a setting of their collection refused, and plain puts and deletes that were lost.
+    pub refused_per_second: f64,
+    pub captured_per_second: f64,
+    pub dropped_per_second: f64,
 }
 
 /// The requests of one kind.

@@ -44,6 +44,17 @@ pub(crate) struct NodeReport {
     pub(crate) replicas: Vec<ReplicaState>,
     /// The requests of the last intervals, newest first.
     pub(crate) traffic: Vec<Interval>,
+    /// For the same intervals.
+    pub(crate) writes: Vec<WriteTotals>,
+}
+
+/// The captured samples and the refused writes of all collections in one interval.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WriteTotals {
+    pub(crate) captured: u64,
+    pub(crate) dropped: u64,
+    pub(crate) refused: u64,
 }
 
 /// The resources that a node uses. Figures that the system does not report are `None`.

@@ -5,34 +5,32 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use odgm_shard_protocol::object::NodeId;
-use odgm_shard_server::shard::Budget;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::Links;
 use odgm_transport::uptime;
 use tokio::time::MissedTickBehavior;
 
 use crate::health::activity::{Activity, INTERVAL};
-use crate::member::Member;
 use crate::peers::messages::NodeRequest;
+use crate::shards::host::ShardHost;
 
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
-pub(crate) async fn watch(member: Arc<Member>, budget: Arc<Budget>, activity: Arc<Activity>) {
-    member
-        .stop
-        .run_until_cancelled(async {
-            tokio::join!(sample(&budget, &activity), ping(&member.links, &activity))
-        })
-        .await;
+pub(crate) async fn watch(host: Arc<ShardHost>, activity: Arc<Activity>) {
+    let both = async { tokio::join!(sample(&host, &activity), ping(&host.member.links, &activity)) };
+    host.member.stop.run_until_cancelled(both).await;
 }
 
-async fn sample(budget: &Budget, activity: &Activity) {
+async fn sample(host: &ShardHost, activity: &Activity) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        activity.push(budget.traffic().take_interval());
+        let mut counts = host.budget.traffic().write_counts().take();
+        counts.extend(host.captures.write_counts().take());
+        let writes = activity.writes.lock().unpoisoned().push(counts);
+        activity.push(host.budget.traffic().take_interval(), writes);
     }
 }
 

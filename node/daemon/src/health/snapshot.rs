@@ -20,10 +20,12 @@ use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::supervision::Condition;
 use odgm_storage::composite::{DiskMeasurement, Health};
+use odgm_storage::unpoisoned::Unpoisoned;
 use uuid::Uuid;
 
 use crate::context::NodeContext;
 use crate::health::readiness::Readiness;
+use crate::health::writes::Writes;
 use crate::member::Failure;
 use crate::membership::system::SYSTEM_GROUP;
 use crate::peers::messages::OtherCluster;
@@ -86,6 +88,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) clients_closed: Option<String>,
     pub(crate) other_clusters: Vec<OtherCluster>,
     pub(crate) access_problems: Vec<String>,
+    pub(crate) writes: Arc<BTreeMap<CollectionName, Writes>>,
 }
 
 /// The state of a running replica.
@@ -164,7 +167,13 @@ impl NodeSnapshot {
             clients_closed: context.clients.closed().map(str::to_owned),
             other_clusters: context.survey.known.met(now),
             access_problems: context.access.problems(),
+            writes: context.activity.writes.lock().unpoisoned().summary.clone(),
         }
+    }
+
+    /// Returns the recent writes to the collections that still exist.
+    pub(crate) fn recent_writes(&self) -> impl Iterator<Item = (&CollectionName, &Writes)> {
+        self.writes.iter().filter(|(name, _)| self.records.collections.contains_key(*name))
     }
 
     /// Returns the local replica of a group.

@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::composite::{Health, Status};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::uptime;
 
+use super::changes::Changes;
 use super::outages::OutageLog;
 use super::readiness_log::ReadinessLog;
 use crate::context::NodeContext;
@@ -47,7 +49,10 @@ pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>
         tick.check_storage(&context, &node);
         let readiness = tick.check_readiness(&node);
         if is_announced.load(Ordering::Relaxed) {
-            tick.outages.update(&node);
+            if let Some(availability) = tick.outages.update(&node) {
+                let changes = tick.changes.observe(&node, &availability);
+                context.activity.timeline.lock().unpoisoned().record(node.now, changes);
+            }
             tick.report(&context, node, readiness);
         }
         context.host.readiness.send_replace(readiness);
@@ -79,6 +84,7 @@ struct Tick {
     storage: Health,
     readiness: ReadinessLog,
     outages: OutageLog,
+    changes: Changes,
     reports: ReportSchedule<Report>,
     /// The last term in which this node led each Raft group.
     led: BTreeMap<GroupId, u64>,

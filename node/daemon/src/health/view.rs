@@ -10,10 +10,10 @@ use odgm_shard_server::cluster::NodeRecord;
 use odgm_storage::composite::{DiskSpaceState, Status};
 
 use super::availability::Availability;
-use super::checks;
 use super::overview::NodeState;
 use super::report::{NodeReport, Problem};
 use super::snapshot::NodeSnapshot;
+use super::{checks, writes};
 
 /// A view of the cluster. It needs no majority.
 #[derive(Debug)]
@@ -41,32 +41,7 @@ impl ClusterView {
 
     /// Returns the problems that only this node knows of.
     pub(crate) fn own_problems(&self) -> Vec<Problem> {
-        let NodeSnapshot { name, disk, inconsistent, .. } = &self.node;
-        let mut problems = Vec::new();
-        if disk.state() != DiskSpaceState::Ample {
-            let message = format!("{name} accepts only deletes: {disk}");
-            problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
-        } else if let Status::Degraded { reason } | Status::Unhealthy { error: reason } =
-            self.node.storage.overall()
-        {
-            let remedy = "Check its disk. The node rebuilds a damaged replica if another one is healthy.";
-            problems.push(Problem::warning(format!("storage on {name}: {reason}"), remedy));
-        }
-        // A node that has not joined is a problem of the cluster.
-        if let Some(reason) = self.reasons.first().filter(|_| self.node.system.is_some()) {
-            let remedy =
-                "A node that has just started needs a moment. Otherwise read its log and /readyz?verbose.";
-            problems.push(Problem::warning(format!("{name} is not ready: {reason}"), remedy));
-        }
-        if *inconsistent > 0 {
-            let message = format!("the replicas of {inconsistent} shards on {name} differ");
-            problems.push(Problem::warning(message, "Run `odgm cluster check`."));
-        }
-        let remedy = "Correct the file. The node reads it again by itself.";
-        let access =
-            self.node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
-        problems.extend(access.map(|message| Problem::warning(message, remedy)));
-        problems
+        local_problems(&self.node, &self.reasons)
     }
 
     pub(crate) fn is_present(&self, node: NodeId) -> bool {
@@ -86,6 +61,34 @@ impl ClusterView {
             .filter_map(|shard| shard.split_once('/'))
             .filter_map(|(name, partition)| Some((name, partition.parse().ok()?)))
     }
+}
+
+/// Returns the problems that only this node knows of. `reasons` says why it is not ready.
+pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Problem> {
+    let NodeSnapshot { name, disk, inconsistent, .. } = node;
+    let mut problems = Vec::new();
+    if disk.state() != DiskSpaceState::Ample {
+        let message = format!("{name} accepts only deletes: {disk}");
+        problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
+    } else if let Status::Degraded { reason } | Status::Unhealthy { error: reason } = node.storage.overall() {
+        let remedy = "Check its disk. The node rebuilds a damaged replica if another one is healthy.";
+        problems.push(Problem::warning(format!("storage on {name}: {reason}"), remedy));
+    }
+    // A node that has not joined is a problem of the cluster.
+    if let Some(reason) = reasons.first().filter(|_| node.system.is_some()) {
+        let remedy =
+            "A node that has just started needs a moment. Otherwise read its log and /readyz?verbose.";
+        problems.push(Problem::warning(format!("{name} is not ready: {reason}"), remedy));
+    }
+    if *inconsistent > 0 {
+        let message = format!("the replicas of {inconsistent} shards on {name} differ");
+        problems.push(Problem::warning(message, "Run `odgm cluster check`."));
+    }
+    let remedy = "Correct the file. The node reads it again by itself.";
+    let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
+    problems.extend(access.map(|message| Problem::warning(message, remedy)));
+    problems.extend(writes::problems(node.recent_writes()));
+    problems
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The routes of the console: its files, which are compiled in, and the two documents that it reads besides the
+//! The routes of the console: its files, which are compiled in, and the documents that it reads besides the
 //! data.
 
 use std::collections::HashMap;
@@ -17,11 +17,12 @@ use super::error::Result;
 use super::seats::Seat;
 use super::site::Site;
 use crate::clients::access::User;
+use crate::config::DataAccess;
 use crate::health::activity::INTERVALS;
 use crate::health::assembly;
 
 /// The console loads only its own files, and cannot turn text into markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 macro_rules! files {
@@ -31,8 +32,9 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files! {
-    "api.js" "app.js" "browse.js" "chart.js" "collections.js" "console.css" "dom.js" "format.js" "icon.svg"
-    "login.js" "object.js" "overview.js" "partitions.js" "series.js" "tail.js"
+    "activity.js" "api.js" "app.js" "applications.js" "browse.js" "chart.js" "collections.js" "console.css"
+    "coordination.js" "dom.js" "editor.js" "format.js" "icon.svg" "listing.js" "login.js" "object.js"
+    "objects.css" "overview.js" "partitions.js" "report.js" "series.js" "stored.js" "tail.js" "value.js"
 };
 
 pub(super) fn router() -> Router<Arc<Site>> {
@@ -50,6 +52,7 @@ pub(super) fn router() -> Router<Arc<Site>> {
     routes
         .route("/console/session", get(session))
         .route("/console/overview", get(cluster))
+        .route("/console/applications", get(applications))
         .route_layer(map_request(admit))
 }
 
@@ -83,4 +86,21 @@ async fn cluster(
 ) -> Result<Json<Value>> {
     site.admit(&caller, &headers).await?.check_query(&site.client.options().keys.admin(&["health"])?)?;
     Ok(Json(json!(assembly::overview(&site.context, INTERVALS).await)))
+}
+
+/// The figures need the same permission as the overview. Ids and values need that for listing their whole collection.
+async fn applications(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Json<Value>> {
+    let (visitor, keys) = (site.admit(&caller, &headers).await?, &site.client.options().keys);
+    visitor.check_query(&keys.admin(&["health"])?)?;
+    let may_read = |collection: &str| {
+        let objects = format!("{}/{collection}/*/**", keys.root());
+        site.data != DataAccess::Off
+            && odgm_transport::keyexpr::new(objects.as_str())
+                .is_ok_and(|key| visitor.check_query(key).is_ok())
+    };
+    Ok(Json(assembly::applications::document(&site.context, may_read).await))
 }

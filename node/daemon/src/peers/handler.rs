@@ -107,6 +107,9 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Report { intervals } => {
             NodeReply::Report(Box::new(assembly::own::report(context, intervals).await))
         }
+        NodeRequest::Applications => {
+            NodeReply::Applications(Box::new(assembly::applications::report(context).await))
+        }
         NodeRequest::ClientEndpoint { own } => {
             discovery::reply(&context.member, &context.clients, cluster, own).await
         }

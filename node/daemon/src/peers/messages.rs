@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::consistency::messages::{CheckReply, CheckRequest};
+use crate::health::applications::Applications;
 use crate::health::report::NodeReport;
 
 /// Timeout for a node's reply.
@@ -117,6 +118,8 @@ pub(crate) enum NodeRequest {
         /// The number of intervals of traffic to include.
         intervals: usize,
     },
+    /// Requests the receiver's locks, queues, slow requests and events. Earlier versions do not support it.
+    Applications,
     /// Requests the receiver's running replicas, and the voters of the groups that it serves.
     Replicas,
     /// Requests the endpoint at which the receiver serves clients.
@@ -160,6 +163,8 @@ pub(crate) enum NodeReply {
     Consistency(CheckReply),
     /// The reply to `Report`.
     Report(Box<NodeReport>),
+    /// The reply to `Applications`.
+    Applications(Box<Applications>),
     /// The replicas that a node runs, and the other clusters that it has seen.
     Replicas {
         /// The replicas.
@@ -253,7 +258,7 @@ impl Rpc for NodeRequest {
 
     fn delivery(&self, _: usize) -> (Class, Duration) {
         match self {
-            NodeRequest::Report { .. } => (Class::Log, REPORT_TIMEOUT),
+            NodeRequest::Report { .. } | NodeRequest::Applications => (Class::Log, REPORT_TIMEOUT),
             _ => (Class::Control, REQUEST_TIMEOUT),
         }
     }

@@ -101,14 +101,13 @@ impl Metrics {
         let handle = builder.install_recorder().ok().inspect(|_| describe());
         // Alerts on the increase of a counter need its initial value.
         metrics::counter!(odgm_shard_server::containment::PANICS).increment(0);
+        metrics::counter!(odgm_shard_server::shard::metrics::SLOW_REQUESTS).increment(0);
         Metrics { handle }
     }
 
     /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
-        let text = self.handle.as_ref().map(PrometheusHandle::render).unwrap_or_default();
-        // The library's counters are integers, so this one is kept in a gauge.
-        text.replace("# TYPE odgm_storage_seconds_total gauge", "# TYPE odgm_storage_seconds_total counter")
+        self.handle.as_ref().map(render).unwrap_or_default()
     }
 
     /// Prevents unscraped histograms from growing. Runs until stopped.
@@ -128,7 +127,12 @@ pub(crate) fn render_once(set: impl FnOnce()) -> String {
         describe();
         set();
     });
-    recorder.handle().render()
+    render(&recorder.handle())
+}
+
+/// The library's counters are integers, so those of seconds are kept in gauges.
+fn render(handle: &PrometheusHandle) -> String {
+    handle.render().replace("_seconds_total gauge\n", "_seconds_total counter\n")
 }
 
 /// The exporter finds a help text by the name alone, whatever the type of the metric.

@@ -12,10 +12,12 @@ mod plan;
 mod reconcile;
 mod rounds;
 mod state;
+mod stored_status;
 
 use std::time::{Duration, Instant};
 
 use odgm_node_daemon::config::{NodeConfig, SYNC_STATE, SyncOptions};
+use odgm_node_daemon::health::mirrors::Mirror;
 use odgm_node_daemon::node::Node;
 use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_shard_protocol::object::CollectionName;
@@ -32,7 +34,7 @@ use super::subset::Subset;
 use crate::commands::arguments::{Common, Context, SyncArguments};
 use crate::commands::progress::{self, Stream, counted};
 use crate::commands::session::Connected;
-use crate::output::Failure;
+use crate::output::{Failure, plain};
 
 /// For a sync inside a node: `--interval`, which is also the delay after a failure, and `--lock-ttl`.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -70,6 +72,7 @@ pub(in crate::commands) async fn run(common: &Common, arguments: SyncArguments) 
         prefer,
         driver,
         link: Link::default(),
+        site: arguments.with.clone(),
     };
     let sync = async |local: &GridClient, site: &GridClient| job.attempt(local, site).await;
     let attempt = async || with_sessions((common, Side::Local), (&site, Side::Site), &sync).await;
@@ -100,13 +103,17 @@ pub(in crate::commands) async fn run_configured(node: &Node, config: NodeConfig,
         node.local_session(),
         ClientOptions::under(&config.cluster.root).expect("the root is valid"),
     );
-    futures_util::future::join_all(config.sync.into_iter().map(|options| run_in_node(&local, options, stop)))
-        .await;
+    futures_util::future::join_all(
+        config.sync.into_iter().map(|options| run_in_node(node, &local, options, stop)),
+    )
+    .await;
 }
 
-async fn run_in_node(local: &GridClient, options: SyncOptions, stop: &CancellationToken) {
+async fn run_in_node(node: &Node, local: &GridClient, options: SyncOptions, stop: &CancellationToken) {
     let SyncOptions { prefer, root, user, password_file, cacert, cert, key, .. } = options;
     let endpoints = options.connect.iter().flat_map(|text| endpoint::complete(text)).collect();
+    // The settings after the address may include keys.
+    let addresses = Vec::from_iter(options.connect.iter().filter_map(|text| text.split(['#', '?']).next()));
     let context = Context { connect: endpoints, root: Some(root), user, password_file, cacert, cert, key };
     let site = Common::of_context(context, options.timeout.duration());
     let collection = CollectionName::parse(&options.collection).expect("the name is valid");
@@ -116,6 +123,7 @@ async fn run_in_node(local: &GridClient, options: SyncOptions, stop: &Cancellati
         prefer,
         driver,
         link: Link::default(),
+        site: None,
     };
     let attempt = async || {
         let Some(site) = stop.run_until_cancelled(connect((&site, Side::Site))).await.transpose()? else {
@@ -133,12 +141,12 @@ async fn run_in_node(local: &GridClient, options: SyncOptions, stop: &Cancellati
     };
     tokio::select! {
         () = persist => {}
-        () = publish(&job) => {}
+        () = publish(node, &job, addresses.join(", ")) => {}
     }
 }
 
-/// Shows the status in the log and the metrics of the node. Never returns.
-async fn publish(Job { subset, driver, .. }: &Job) {
+/// Shows the status in the log, the metrics and the console of the node. Never returns.
+async fn publish(node: &Node, Job { subset, driver, .. }: &Job, site: String) {
     let (collection, objects) = (subset.collection.as_str(), subset.prefix.as_str());
     let labels = [("collection", collection.to_owned()), ("objects", objects.to_owned())];
     let (started, mut shown) = (Instant::now(), (State::Connecting, None));
@@ -147,6 +155,17 @@ async fn publish(Job { subset, driver, .. }: &Job) {
         let lag = summary.lag_ms.map_or_else(|| started.elapsed(), Duration::from_millis);
         metrics::gauge!("odgm_sync_lag_seconds", &labels).set(lag);
         metrics::counter!("odgm_sync_conflicts_total", &labels).absolute(summary.conflicts.unwrap_or(0));
+        node.report_sync(Mirror {
+            is_sync: true,
+            collection: collection.to_owned(),
+            objects: Some(objects.to_owned()),
+            peer: Some(site.clone()),
+            problem: summary.problem.clone(),
+            state: plain(&json!(summary.state)),
+            lag_ms: summary.lag_ms,
+            changes_behind: summary.changes_behind,
+            age_ms: 0,
+        });
         for note in driver.status.take_notes() {
             tracing::info!(collection, objects, "sync: {note}");
         }

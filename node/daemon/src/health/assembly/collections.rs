@@ -44,6 +44,7 @@ pub(super) fn describe(view: &ClusterView) -> Vec<CollectionOverview> {
             disk_bytes: shards.iter().map(|shard| shard.disk_bytes).sum(),
             is_restoring: record.is_restoring(),
             is_repartitioning: record.repartitioning().is_some(),
+            backup: record.backup,
             shards,
             settings: settings.map(|(name, value)| (name.to_owned(), value)).into(),
         }

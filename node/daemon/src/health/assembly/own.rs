@@ -10,10 +10,11 @@ use crate::context::NodeContext;
 use crate::health::report::{NodeReport, ReplicaState, Resources};
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
+use crate::process::usage;
 use crate::shards::table::RunningReplica;
 
 /// After this time the report is sent without the replicas, whose sizes are read from the disk.
-const READ_TIMEOUT: Duration = Duration::from_millis(700);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Returns the report, with the traffic of the last `intervals` intervals.
 pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> NodeReport {
@@ -27,11 +28,13 @@ pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> Node
         .await
     };
     let replicas = tokio::time::timeout(READ_TIMEOUT, reading).await.ok().and_then(Result::ok);
+    let (traffic, writes) = context.activity.last(intervals);
     NodeReport {
         resources: resources(context),
         problems: ClusterView::of(NodeSnapshot::take(context)).own_problems(),
         replicas: replicas.unwrap_or_default(),
-        traffic: context.activity.last(intervals),
+        traffic,
+        writes,
     }
 }
 
@@ -61,15 +64,9 @@ pub(crate) fn resources(context: &NodeContext) -> Resources {
     let known = |bytes: u64| (space.total_bytes != u64::MAX).then_some(bytes);
     Resources {
         uptime_ms: context.member.now().as_millis() as u64,
-        memory_bytes: resident_bytes(),
+        memory_bytes: usage::resident_bytes(),
         disk_free_bytes: known(space.free_bytes),
         disk_total_bytes: known(space.total_bytes),
         sessions: context.host.client.connections(),
     }
-}
-
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"))?;
-    size.trim().parse::<u64>().ok().map(|kibibytes| kibibytes << 10)
 }

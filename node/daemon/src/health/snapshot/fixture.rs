@@ -102,6 +102,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
         rewound: false,
         origin: None,
         standby: None,
+        backup: None,
         storage: Default::default(),
         spec: serde_json::from_str(r#"{"name": "x", "partitions": 1}"#).unwrap(),
         incarnation: String::new(),

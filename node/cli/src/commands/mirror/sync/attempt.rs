@@ -7,6 +7,7 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 use super::pair::Pair;
 use super::rounds::{Link, Rounds};
 use super::state::{self, Record, State};
+use super::stored_status;
 use crate::commands::mirror::creation::{create, description_of, exists, for_records};
 use crate::commands::mirror::driver::{Driver, release};
 use crate::commands::mirror::end::End;
@@ -19,6 +20,8 @@ pub(super) struct Job {
     pub(super) prefer: SyncSide,
     pub(super) driver: Driver,
     pub(super) link: Link,
+    /// The context of the site. A sync inside a node has none, and reports to its node instead of storing its status.
+    pub(super) site: Option<String>,
 }
 
 impl Job {
@@ -104,6 +107,11 @@ impl Job {
         state.store(&record).await?;
         let pair = Pair::new(ends, records, state, status);
         let mut rounds = Rounds::new(&pair, self.prefer, &self.driver, &self.link, record);
-        if self.driver.once { rounds.once().await } else { rounds.follow().await }
+        let run =
+            Box::pin(async { if self.driver.once { rounds.once().await } else { rounds.follow().await } });
+        match &self.site {
+            Some(site) => stored_status::during(run, &pair.state, status, site).await,
+            None => run.await,
+        }
     }
 }

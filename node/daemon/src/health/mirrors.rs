@@ -1,0 +1,110 @@
+//! The state of the mirrors into this cluster and of the syncs that run on it. The commands store it as objects, which
+//! any client with the permission may have changed.
+
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::state::{ObjectView, Selection};
+use serde::{Deserialize, Serialize};
+
+use crate::config::SYNC_STATE;
+
+/// The default collection for the records of mirrors.
+pub const MIRROR_STATE: &str = "odgm-mirrors";
+/// Follows the id of a sync in the id of its [`StoredStatus`].
+pub const STATUS_SUFFIX: &str = ".status";
+/// A running command stores its status every minute.
+const SILENCE_MS: u64 = 90_000;
+/// The bytes of records that may be parsed for each object of the limit.
+const RECORD_BYTES: usize = 2048;
+
+/// A mirror or a sync.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Mirror {
+    /// Whether it is a sync.
+    pub is_sync: bool,
+    /// The collection in this cluster.
+    pub collection: String,
+    /// The prefix of the ids. Like the next two, it is hidden from visitors who may not read the data.
+    pub objects: Option<String>,
+    /// The other cluster.
+    pub peer: Option<String>,
+    /// What it is waiting for.
+    pub problem: Option<String>,
+    /// The state that the command shows, or `silent` if it has stopped reporting.
+    pub state: String,
+    /// An upper bound of the lag; `None` until the first copy is complete.
+    pub lag_ms: Option<u64>,
+    /// The number of changes that remained at the last report.
+    pub changes_behind: u64,
+    /// The time since that report.
+    pub age_ms: u64,
+}
+
+/// The status of a sync command. The record of a mirror has these fields too.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StoredStatus {
+    /// When it was stored.
+    pub updated_unix_ms: u64,
+    /// The lag at that time.
+    pub lag_ms: Option<u64>,
+    /// The number of changes that remained.
+    pub changes_behind: u64,
+    /// The other cluster.
+    pub source: Source,
+}
+
+/// The other cluster of a mirror or a sync.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Source {
+    /// A description for operators.
+    pub address: String,
+}
+
+/// Returns the mirrors or syncs among the first `limit` objects of a partition. Blocks on disk I/O.
+pub(crate) fn read(
+    collection: &CollectionName,
+    view: &ObjectView,
+    now_ms: u64,
+    limit: usize,
+) -> odgm_shard_server::Result<Vec<Mirror>> {
+    let suffix = match collection.as_str() {
+        MIRROR_STATE => "",
+        SYNC_STATE => STATUS_SUFFIX,
+        _ => return Ok(Vec::new()),
+    };
+    let pattern = if suffix.is_empty() { "*".to_owned() } else { format!("$*{suffix}") };
+    let (selection, mut bytes, mut mirrors) = (Selection::new([vec![pattern.as_str()]]), 0, Vec::new());
+    for row in view.list(&selection, None).take(limit) {
+        let (key, record) = row?;
+        if let Some(id) = key.object.as_str().strip_suffix(suffix)
+            && let Ok(status) = serde_json::from_slice(&record.value.payload)
+        {
+            mirrors.push(Mirror { is_sync: !suffix.is_empty(), ..describe(id, &status, now_ms) });
+        }
+        bytes += record.value.payload.len();
+        if bytes > limit * RECORD_BYTES {
+            break;
+        }
+    }
+    Ok(mirrors)
+}
+
+fn describe(id: &str, status: &StoredStatus, now_ms: u64) -> Mirror {
+    let (objects, collection) = id.rsplit_once('@').unwrap_or(("", id));
+    let age_ms = now_ms.saturating_sub(status.updated_unix_ms);
+    let state = match status.lag_ms {
+        _ if age_ms > SILENCE_MS => "silent",
+        Some(_) => "following",
+        None => "copying",
+    };
+    Mirror {
+        collection: collection.to_owned(),
+        objects: Some(objects.to_owned()),
+        peer: Some(status.source.address.chars().take(200).collect()),
+        state: state.to_owned(),
+        lag_ms: status.lag_ms.map(|lag_ms| lag_ms.saturating_add(age_ms)),
+        changes_behind: status.changes_behind,
+        age_ms,
+        ..Mirror::default()
+    }
+}
