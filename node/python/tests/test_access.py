@@ -1,3 +1,4 @@
+import asyncio
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -5,6 +6,7 @@ from pathlib import Path
 import odgm
 import pytest
 from nodes import Node, until
+from odgm import aio
 
 
 def make_certificates(directory: Path) -> None:
@@ -94,10 +96,25 @@ def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(
             key=key,
         )
 
+    async def use_asyncio(password: str) -> None:
+        ca, cert, key = (tmp_path / file for file in ("ca.pem", "gate.pem", "gate.key"))
+        async with aio.connect(
+            endpoint, root="site/grid", user="arm", password=password, cacert=ca, cert=cert, key=key
+        ) as grid:
+            things = grid.collection("default")
+            async with things.watch("arm-1") as watch, things.lock("arm-lock"):
+                await things.put("arm-1", "mine")
+                assert (await anext(watch)).text == "mine"
+            calls = things.put("leg-1", ""), things.watch(), things.lock("dock").acquire(), things.claim()
+            assert {type(error) for error in await asyncio.gather(*calls, return_exceptions=True)} == {aio.Forbidden}
+
     with node:
         until(node.is_ready)
         with pytest.raises(odgm.ConnectError, match="password"):
             connect("arm", "wrong horse")
+        with pytest.raises(odgm.ConnectError, match="password"):
+            asyncio.run(use_asyncio("wrong horse"))
+        asyncio.run(use_asyncio("correct horse"))
         with connect("arm", "correct horse") as grid:
             things = grid.collection("default")
             with things.lock("arm-lock"), things.cache("arm-$*") as cache:

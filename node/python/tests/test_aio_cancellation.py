@@ -139,3 +139,19 @@ async def test_a_cancelled_connect_closes_its_session(proxy: Proxy) -> None:
     if grid := await cancelled_at(0, aio.connect([proxy.endpoint] * 2), late=True):
         await grid.close()
     until(lambda: set(threading.enumerate()) <= before)  # The proxy has threads for each connection.
+
+
+async def test_a_cancelled_list_does_not_look_complete(node: Node, things: odgm.Collection) -> None:
+    async with aio.connect(node.endpoint, timeout=30) as grid:
+        mine = grid.collection(things.name)
+        for items in mine.list(), mine.captured(), mine.failed():
+            with node.frozen():
+                await cancelled_at(0, anext(items))
+            with pytest.raises(aio.Closed, match="cancelled"):
+                await anext(items)
+
+
+async def test_a_lock_that_was_never_requested_is_cancelled_without_the_cluster(proxy: Proxy) -> None:
+    async with aio.connect(proxy.endpoint, timeout=3600) as grid:
+        with proxy.stalled():
+            assert await cancelled_at(0, grid.lock("default/dock").acquire()) is None

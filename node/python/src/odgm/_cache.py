@@ -127,6 +127,7 @@ class Copy:
                 except Error as error:
                     self._report(None, (time.monotonic(), error))
         finally:
+            self.follower.close()
             self._report(None, (float("inf"), Closed("the cache is closed")))
 
     async def _step(self) -> None:

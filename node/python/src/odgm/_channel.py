@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import zenoh
 from zenoh.handlers import FifoChannel
 
-from ._background import in_background, join_threads, off_loop, retain, shielded
+from ._background import in_background, join_tasks, join_threads, off_loop, retain, shielded, start_shielded
 from ._errors import Closed, Error
 from ._failover import OVERDUE, Pending
 from ._replies import Replies, TaskReplies, ThreadReplies
@@ -60,7 +60,7 @@ class Channel:
         self._calls: set[object] = set()
         self.is_closing = False
         self.cleanups: set[Callable[[], Call[None] | None]] = set()
-        """Functions that `close` runs while requests are still possible."""
+        """Functions that `close` runs while requests are still possible. They may run more than once."""
         _open.add(self)
 
     def serve_tasks(self) -> None:
@@ -224,20 +224,26 @@ class Channel:
             return
         self.is_closing = True
         try:
-            while True:
-                try:
-                    cleanup = self.cleanups.pop()
-                except KeyError:
-                    break
-                with contextlib.suppress(Error):
-                    if (call := cleanup()) is not None:
-                        await self.shield(call)
-            if self._shielded and not is_blocking():
-                await asyncio.wait(self._shielded, timeout=2 * _SHUTDOWN_TIMEOUT)
+            while cleanups := self.cleanups.copy():
+                if is_blocking():
+                    for cleanup in cleanups:
+                        await self._clean_up(cleanup)
+                else:
+                    await asyncio.gather(*(start_shielded(self._clean_up(cleanup)) for cleanup in cleanups))
+            await join_tasks(self._shielded, 2 * _SHUTDOWN_TIMEOUT)
         finally:
             self._closed.set()
             self._replace_senders({})
             await off_loop("close", self._disconnect)
+
+    async def _clean_up(self, cleanup: Callable[[], Call[None] | None]) -> None:
+        """A cleanup stays registered until it has ended, so that a concurrent `close` does not disconnect before."""
+        try:
+            with contextlib.suppress(Error):
+                if cleanup in self.cleanups and (call := cleanup()) is not None:
+                    await call
+        finally:
+            self.cleanups.discard(cleanup)
 
     def _disconnect(self) -> None:
         self._cancel.cancel()  # type: ignore[no-untyped-call]

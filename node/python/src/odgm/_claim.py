@@ -103,6 +103,7 @@ class Held:
     async def send(self, entry: str, timeout: float | None, payload: bytes | None = None, **given: str) -> zenoh.Sample:
         parameters = {**given, "if_revision": self.revision, "incarnation": self.incarnation}
         request = Request(parameters, payload, is_urgent=given["op"] == "touch")
+        timeout = self.client.timeout if timeout is None else timeout
         return await self.client.command(self.collection, self.key, self.key + entry, request, timeout=timeout)
 
 
@@ -157,7 +158,9 @@ class Claim:
             when, then = [Check(self.key, revision=held.revision)], [Delete(self.key), *steps]
             if not steps:
                 await held.send("", None, op="delete")
-            elif not await _transaction.run(held.client, held.collection, when, then, [], incarnation=held.incarnation):
+            elif not await _transaction.run(
+                held.client, held.collection, when, then, [], timeout=held.client.timeout, incarnation=held.incarnation
+            ):
                 raise Conflict(f"the claim on {self.key} has expired, or the object was changed")
         self._has_ended = True
 

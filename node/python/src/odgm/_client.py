@@ -17,6 +17,7 @@ from ._channel import Channel
 from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
 from ._retry import Retry
+from ._turns import Turns
 
 _LOOKUP_TIMEOUT = 1.0
 MAX_TIMEOUT = 3600.0
@@ -35,6 +36,7 @@ class Client:
         self.timeout, self.attempt_timeout = timeout, attempt_timeout
         self.root_chunks = root.count("/") + 1
         self.permissions = Permissions(channel, root)
+        self._turns = Turns(root)
         self._partitions: dict[str, int] = {}
         self._fetched: dict[str, float] = {}
         self._captures: dict[str, list[Capture]] = {}
@@ -51,9 +53,20 @@ class Client:
 
     async def partitions(self, collection: str, max_age: float = math.inf) -> int:
         """Returns the cached number of partitions, unless it is older than `max_age`."""
-        is_recent = time.monotonic() - self._fetched.get(collection, 0) <= max_age
-        known = self._partitions.get(collection) if is_recent else None
-        return known or await self.fetch_partitions(collection)
+        oldest = time.monotonic() - max_age
+        if known := self._cached(collection, oldest):
+            return known
+        key = f"{self.root}/@meta/{collection}"
+
+        async def fetch(timeout: float) -> int:
+            return self._cached(collection, oldest) or self._remember(
+                collection, await self.ask(key, Request(), timeout=timeout, takes_turn=False)
+            )
+
+        return await self._turns.run(key, self.timeout, fetch)
+
+    def _cached(self, collection: str, oldest: float) -> int | None:
+        return self._partitions.get(collection) if self._fetched.get(collection, 0) >= oldest else None
 
     def partition_of(self, collection: str, object_id: str, partitions: int) -> int:
         """The metadata of the collection must have been fetched."""
@@ -115,7 +128,11 @@ class Client:
         wait: float = 0,
         timeout: float | None = None,
     ) -> zenoh.Sample:
-        """Sends a command with one request id for all attempts. `wait` is how long the node may hold it."""
+        """Sends a command with one request id for all attempts. `wait` is how long the node may hold it.
+
+        A command with its own `timeout` does not wait behind others, during which a lock or claim could expire.
+        """
+        takes_turn = timeout is None
         timeout = self.timeout if timeout is None else timeout
         attempt = max(min(self.attempt_timeout, timeout), 0.001)
         rid = uuid.uuid4().hex if request.rid is None else _encode.rid(request.rid)
@@ -135,6 +152,7 @@ class Client:
             timeout=timeout + wait,
             attempt_timeout=attempt + wait,
             names_object=bool(path),
+            takes_turn=takes_turn,
         )
         return reply.samples[0]
 
@@ -147,37 +165,41 @@ class Client:
         timeout: float | None = None,
         attempt_timeout: float | None = None,
         names_object: bool = False,
+        takes_turn: bool = True,
     ) -> Attempt:
         """Returns the attempt that succeeded. `target` is a function if the key depends on the partitions."""
 
         async def locate() -> str:
             return target if isinstance(target, str) else await target()
 
-        key = await locate()
-        await self.permissions.check("query", key)
-        timeout = self.timeout if timeout is None else timeout
-        if request.rid is not None:
-            timeout = min(timeout, self.retry_window)
-        retry = Retry(key, request.rid, timeout)
-        while True:
-            left = retry.deadline - time.monotonic()
-            attempt = await self.start(
-                key, request, min(attempt_timeout or self.attempt_timeout, left)
-            ).wait()
-            if attempt.succeeded:
-                return attempt
-            refusal = attempt.refusal
-            if refusal is None:
-                retry.unanswered()
-                refusal = await self._explain_silence(key, collection, retry.deadline)
-            elif isinstance(refusal, WrongPartition) and collection is not None:
-                await self.refresh(collection)
-                # For a key with an object, the metadata may only be older or newer than the reply.
-                if names_object or await locate() != key:
-                    refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
-                    refusal.retry = True
-            await self.channel.sleep(retry.after(refusal))
-            key = await locate()
+        async def send(timeout: float) -> Attempt:
+            key = first_key
+            await self.permissions.check("query", key)
+            if request.rid is not None:
+                timeout = min(timeout, self.retry_window)
+            retry = Retry(key, request.rid, timeout)
+            while True:
+                left = retry.deadline - time.monotonic()
+                attempt = await self.start(
+                    key, request, min(attempt_timeout or self.attempt_timeout, left)
+                ).wait()
+                if attempt.succeeded:
+                    return attempt
+                refusal = attempt.refusal
+                if refusal is None:
+                    retry.unanswered()
+                    refusal = await self._explain_silence(key, collection, retry.deadline)
+                elif isinstance(refusal, WrongPartition) and collection is not None:
+                    await self.refresh(collection)
+                    # For a key with an object, the metadata may only be older or newer than the reply.
+                    if names_object or await locate() != key:
+                        refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
+                        refusal.retry = True
+                await self.channel.sleep(retry.after(refusal))
+                key = await locate()
+
+        first_key, timeout = await locate(), self.timeout if timeout is None else timeout
+        return await (self._turns.run(first_key, timeout, send) if takes_turn else send(timeout))
 
     async def _explain_silence(
         self, key: str, collection: str | None, deadline: float

@@ -3,7 +3,7 @@
 import builtins
 import contextlib
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from typing import TypedDict
 
 import zenoh
@@ -16,6 +16,7 @@ from ._claim import Claim, Failure
 from ._client import Client
 from ._compat import Unpack
 from ._errors import Forbidden, InvalidKey, NotFound
+from ._iteration import fails_after_cancellation
 from ._listing import PAGE, Listing, Selection, Totals
 from ._lock import Lock
 from ._opening import Opening
@@ -81,7 +82,10 @@ class Collection:
         captures = await self._client.captures(self.name)
         return next(filter(None, (capture.own_name(key) for capture in captures)), None)
 
-    async def captured(self, keys: str = "**", **selection: Unpack[Selection]) -> AsyncIterator[tuple[str, Item]]:
+    @fails_after_cancellation
+    async def captured(
+        self, keys: str = "**", **selection: Unpack[Selection]
+    ) -> AsyncGenerator[tuple[str, Item], None]:
         """Iterates over the captured keys that match a zenoh key expression, with their own names."""
         keys = _encode.key_expression(keys, "keys")
         for capture in await self._client.captures(self.name, 0):
@@ -341,7 +345,8 @@ class Collection:
             )
         )
 
-    async def failed(self) -> AsyncIterator[Failure]:
+    @fails_after_cancellation
+    async def failed(self) -> AsyncGenerator[Failure, None]:
         """Iterates over the objects that were set aside after `max_attempts`."""
         async for item in self.list("*/claim.failed"):
             try:

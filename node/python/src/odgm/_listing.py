@@ -2,7 +2,7 @@
 
 import heapq
 import math
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypedDict
 
@@ -10,6 +10,7 @@ from . import _decode, _encode
 from ._attempt import Attempt, Request
 from ._client import Client
 from ._errors import InvalidParameter, WrongPartition
+from ._iteration import fails_after_cancellation
 from ._values import Event, Item, key_order
 
 Scalar: TypeAlias = str | int | float | bool | None
@@ -92,7 +93,8 @@ class Listing:
         listed = self._in_index_order if "index" in self._parameters else self._in_turn
         return self._first(listed(size, keys_only), math.inf if limit is None else limit)
 
-    async def _first(self, items: AsyncIterator[Item], limit: float) -> AsyncIterator[Item]:
+    @fails_after_cancellation
+    async def _first(self, items: AsyncIterator[Item], limit: float) -> AsyncGenerator[Item, None]:
         await self.start()
         while limit > 0 and (item := await anext(items, None)) is not None:
             limit -= 1

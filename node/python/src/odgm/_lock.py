@@ -1,5 +1,6 @@
 """Acquires a lock in turn."""
 
+import asyncio
 import contextlib
 import logging
 import threading
@@ -23,7 +24,7 @@ from ._errors import (
 from ._grant import RETRY_PAUSE, Grant, Target
 from ._interrupt import Interrupt
 from ._values import Duration, Value
-from ._waiting import Signal
+from ._waiting import Signal, is_blocking
 
 _WAITS = 0.25, 5.0
 """Bounds of the time that one request waits in the queue. A caller that dies keeps its place that much longer."""
@@ -42,17 +43,21 @@ class _Contender:
         self._target, self._holder, self._rid = target, holder, uuid.uuid4().hex
         self.has_left = self._has_asked = False
         self.ended = Signal()
+        self._loop = None if is_blocking() else asyncio.get_running_loop()
 
     async def acquire(self, deadline: float) -> Grant:
         ttl, is_queued, late_grants = self._target.ttl, False, 0
         while not (self.has_left or self._target.client.channel.is_closing):
-            sent, self._has_asked = _uptime.now(), True
+            sent = _uptime.now()
             # The last request does not wait, which gives up the place.
             wait = round(
                 max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3
             )
             try:
-                grant = await self._request(wait, None)
+                # Until the partition is known, nothing is requested that `leave` would have to undo.
+                await self._target.client.partitions(self._target.collection)
+                self._has_asked = True
+                grant = await self._request(wait, self._target.client.timeout)
             except (
                 Conflict
             ):  # The lock was granted and has expired, but the reply was lost.
@@ -91,10 +96,12 @@ class _Contender:
         """Leaves, and waits for the waiting caller to end, because its last request may reach the node later."""
         deadline = _uptime.now() + CLEANUP_TIMEOUT
         await self.leave()
+        if self._loop is not None and not self._loop.is_running():
+            return
         while not await self.ended.wait(RETRY_PAUSE) and _uptime.now() < deadline:
             await self.leave()
 
-    async def _request(self, wait: float, timeout: float | None) -> Grant:
+    async def _request(self, wait: float, timeout: float) -> Grant:
         ttl, sent = _encode.millis(self._target.ttl), _uptime.now()
         request = Request(
             {"op": "lock", "ttl": ttl, "wait": _encode.millis(wait), "rid": self._rid},

@@ -107,6 +107,8 @@ async def run(
     checks: Iterable[Check],
     then: Iterable[Step],
     otherwise: Iterable[Step],
+    *,
+    timeout: float | None = None,
     **parameters: str | None,
 ) -> TransactionResult:
     checks, then, otherwise = list(checks), list(then), list(otherwise)
@@ -119,7 +121,7 @@ async def run(
     if not parts:
         raise InvalidParameter("a transaction needs at least one check or step")
     request = Request({"op": "txn", **parameters}, _encode.to_json(body).encode())
-    reply = await client.command(collection, _encode.split_key(parts[0].key)[0], "", request)
+    reply = await client.command(collection, _encode.split_key(parts[0].key)[0], "", request, timeout=timeout)
     done = json.loads(reply.payload.to_bytes())
     return TransactionResult(
         done["branch"] == "then", done["revision"], tuple(map(_result, done["results"]))

@@ -16,7 +16,7 @@ from ._follower import Follower
 from ._opening import Opening
 from ._track import Place
 from ._values import Duration, Event, Item
-from ._waiting import Mutex
+from ._waiting import Signal
 
 _CHECK_INTERVAL = 2.0
 """Interval at which a watch asks for missed events, because a lost connection is not reported."""
@@ -32,7 +32,9 @@ class Watch:
     """
 
     def __init__(self, follower: Follower) -> None:
-        self._follower, self._reading = follower, Mutex()
+        self._follower = follower
+        self._reading: Signal | None = None
+        """Signals the end of the read in progress."""
         weakref.finalize(self, follower.close).atexit = False
 
     @property
@@ -53,9 +55,17 @@ class Watch:
     async def poll(self, timeout: Duration | None = 0) -> Event | None:
         """Returns the next change, or `None` if there is none within `timeout`."""
         deadline = time.monotonic() + _encode.limit(timeout, "timeout")
-        async with self._reading:
+        while (other := self._reading) is not None:
+            if not await other.wait(deadline - time.monotonic()):
+                return None
+        ended = Signal()
+        try:
+            self._reading = ended
             while (event := await _step(self._follower, deadline)) is None and time.monotonic() < deadline:
                 pass
+        finally:
+            self._reading = None
+            ended.set()
         return event
 
     async def close(self) -> None:
