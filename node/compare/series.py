@@ -6,6 +6,7 @@ One node gets a day of 20 keys at 1 Hz, and another a tenth of that. Needs `ecli
 import os
 import pathlib
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -48,13 +49,18 @@ def read_hour(grid: odgm.Grid) -> float:
     return time.perf_counter() - started
 
 
+def print_size(moment: str, directory: pathlib.Path) -> None:
+    # A checkpoint shares files with the data, and du counts them once. It also fails on files that vanish.
+    listed = subprocess.run(["du", "-m", "--max-depth=2", "."], cwd=directory, capture_output=True, text=True, check=False)
+    ratio = (int(listed.stdout.split()[-2]) << 20) / (DAY * KEYS * BYTES)
+    print(f"{moment}: {ratio:.2f} times the payloads, in MiB:\n{listed.stdout}", flush=True)
+
+
 with tempfile.TemporaryDirectory() as directory, running([Node(pathlib.Path(directory), it) for it in "ab"]) as nodes:
     grids = load(nodes[0], DAY), load(nodes[1], DAY // 10)
     rounds = [[read_hour(grid) for grid in grids] for _ in range(21)]
     day, tenth = (statistics.median(times) * 1000 for times in zip(*rounds, strict=True))
     print(f"an hour of one key: {day:.1f} ms in the day, {tenth:.1f} ms in a tenth")
-    nodes[0].kill()
-    files = {(status := file.stat()).st_ino: status.st_blocks * 512 for file in nodes[0].directory.rglob("*")}
-    print(
-        f"on disk: {sum(files.values()) / 1e6:.0f} MB, {sum(files.values()) / (DAY * KEYS * BYTES):.2f} times the payloads"
-    )
+    print_size("after the load", nodes[0].directory)
+    time.sleep(60)
+    print_size("a minute later", nodes[0].directory)

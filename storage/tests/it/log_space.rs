@@ -42,6 +42,29 @@ fn a_purged_hot_log_stays_bounded_despite_an_idle_cold_group() {
 }
 
 #[test]
+fn one_vote_of_an_idle_group_keeps_few_segments_in_use() {
+    const SEGMENT: u64 = 64 << 10;
+    let disk = SimDisk::new(1);
+    let mut larger = options(SyncPolicy::Batch);
+    larger.segment_bytes = SEGMENT;
+    let log = AppendLog::open_stepped(Arc::new(disk.clone()), Path::new(DIR), larger).unwrap();
+    log.group(GroupId(1)).unwrap().save_vote(b"cold".as_slice().into(), Box::new(|_| ())).unwrap();
+    let hot = log.group(GroupId(2)).unwrap();
+    for index in 0..400 {
+        hot.append(vec![entry(1, index, &[2; 7500])], Box::new(|o| o.unwrap())).unwrap();
+        if let Some(index) = index.checked_sub(80) {
+            hot.purge(LogPosition { term: 1, index }).unwrap();
+        }
+        settle(&log);
+        assert!(log.disk_bytes() <= 22 * SEGMENT, "{} bytes for ten segments of entries", log.disk_bytes());
+    }
+    let expected = held(&*log);
+    drop(log);
+    disk.crash();
+    assert_eq!(held(&*open(&disk, SyncPolicy::Batch).unwrap()), expected);
+}
+
+#[test]
 fn on_a_full_disk_the_log_uses_its_reserve_then_rejects_appends_until_space_is_freed() {
     let disk = SimDisk::new(2);
     let log = open(&disk, SyncPolicy::Batch).unwrap();

@@ -36,6 +36,7 @@ pub(super) struct WantedReplica {
     pub(super) incarnation_bytes: [u8; 16],
     pub(super) replication: Replication,
     pub(super) storage: Storage,
+    pub(super) is_series: bool,
     pub(super) partition_by: Partitioner,
     pub(super) settings: Settings,
     pub(super) limits: Limits,
@@ -107,6 +108,9 @@ pub(super) async fn start(
     let factory = changed.as_ref().unwrap_or(&host.factory);
     let opening = odgm_shard_server::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
     let replica = opening.await.context("starting the replica")?;
+    if let Some(raft) = replica.raft.as_ref().filter(|_| wanted.is_series) {
+        raft.keep_log_short();
+    }
     if let Some(mst) = replica.mst.as_ref().filter(|_| wanted.limits.is_volatile) {
         mst.set_volatile();
     }

@@ -15,7 +15,7 @@ use super::replication::Replication;
 use super::tombstones::TombstonesSpec;
 
 /// The default `events.retain.bytes` of a series, whose history is a second copy of its samples.
-const SERIES_HISTORY: Size = Size(16 << 20);
+const SERIES_HISTORY: Size = Size(4 << 20);
 
 /// Where the replicas of a collection keep its objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

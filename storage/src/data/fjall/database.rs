@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use fjall::compaction::filter::Factory;
-use fjall::config::PartitioningPolicy;
+use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
 
 use super::shared_space::{SharedSpace, merge_bytes};
@@ -100,7 +100,7 @@ impl Database {
             .with_compaction_filter_factories(Arc::new(move |_| Some(merges.clone())));
         let db = cache.open(builder).map_err(fail)?;
         let [data, index, history, meta] =
-            Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), keyspace_options));
+            Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), || keyspace_options(keyspace)));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees::new(path, keyspaces, db);
@@ -289,11 +289,19 @@ impl Database {
 }
 
 /// Returns the options for new keyspaces. Fjall persists them, so they do not affect existing keyspaces.
-fn keyspace_options() -> KeyspaceCreateOptions {
+fn keyspace_options(keyspace: Keyspace) -> KeyspaceCreateOptions {
     // The filter and index of a full table take megabytes. Unpartitioned, they would be read entirely on
     // every cache miss. Partition on all levels, since tables move down unchanged.
     let in_blocks = || PartitioningPolicy::all(true);
-    rotation::keyspace_options()
+    let options = rotation::keyspace_options()
         .filter_block_partitioning_policy(in_blocks())
-        .index_block_partitioning_policy(in_blocks())
+        .index_block_partitioning_policy(in_blocks());
+    match keyspace {
+        // These rows repeat the keys of the data, so they are compressed from the first merge on.
+        Keyspace::Index => options.data_block_compression_policy(CompressionPolicy::new([
+            CompressionType::None,
+            CompressionType::Lz4,
+        ])),
+        _ => options,
+    }
 }

@@ -24,6 +24,9 @@ const GROUP_BYTES: u64 = 256;
 /// Maximum bytes moved at a time, so that other writes are not delayed for long.
 const MOVE_BYTES: u64 = 256 << 10;
 
+/// The part of a segment that is cheap to move.
+const LITTLE: u64 = 32;
+
 /// Main loop of the janitor thread.
 pub(super) fn run(shared: &Arc<LogShared>) {
     let mut was_full = false;
@@ -96,7 +99,7 @@ fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
         dead_below += 1;
     }
     if dead_below == oldest {
-        if !mostly_garbage(shared, &groups) {
+        if !mostly_garbage(shared, &groups) && !is_held_by_little(shared, &groups, oldest, active) {
             shared.collecting.store(false, Ordering::Release);
             return Ok(false);
         }
@@ -123,6 +126,22 @@ fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
     let half = (shared.segments.size() - 2 * MARK_RESERVE_BYTES) / 2;
     let filled = live.div_ceil(half);
     used > filled + filled / 2 + 2
+}
+
+/// Returns whether a few records, such as those of an idle group, keep the two oldest segments in use. Moving them
+/// writes a small part of what it frees, so the janitor becomes idle.
+fn is_held_by_little(shared: &LogShared, groups: &[Arc<Group>], oldest: u64, active: u64) -> bool {
+    let Some(segment) = shared.segments.get(oldest).filter(|_| oldest + 2 < active) else { return false };
+    let left = |left: u64, group: &Arc<Group>| {
+        let state = group.lock();
+        let is_old =
+            |entry: &&EntryRef| matches!(entry.at, EntryLocation::At(at) if at.sequence <= oldest + 1);
+        let mut old = state.window.entries.iter().filter(is_old);
+        old.try_fold(left.checked_sub(GROUP_BYTES)?, |left, entry| {
+            left.checked_sub(record_bytes(entry.payload_bytes as usize) as u64)
+        })
+    };
+    groups.iter().try_fold(segment.bytes / LITTLE, left).is_some()
 }
 
 /// Queues copies of the live records in a segment, up to a size limit.

@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod checkpoint_space;
 pub(crate) mod compaction;
 pub(super) mod download;
+pub(crate) mod growth;
 pub(crate) mod log;
 pub(crate) mod pull;
 pub(crate) mod snapshot;

@@ -7,6 +7,12 @@ use crate::runtime::Runtime;
 use crate::{Error, Result};
 
 impl<R: Runtime> RaftShard<R> {
+    /// Takes snapshots sooner while the data is small, and again after merges. This suits data that is never
+    /// overwritten, of which the log and an old checkpoint would each be another copy.
+    pub fn keep_log_short(&self) {
+        self.state.snapshots.data_bytes().into_iter().for_each(|bytes| self.state.growth.fit_to(bytes));
+    }
+
     /// Returns the size of the current snapshot's checkpoint, including tables shared with the live data; 0
     /// if there is none.
     pub fn checkpoint_bytes(&self) -> BoxFuture<'static, u64> {

@@ -28,6 +28,9 @@ pub(crate) async fn run<R: Runtime>(
     keep_entries: u64,
     started: R::Instant,
 ) {
+    // A renewal flushes, which can cause the next merge. A replica that is written to therefore gets only one
+    // for each scheduled snapshot.
+    let (mut is_renewed, mut swept_at) = (false, None);
     loop {
         let (due, sweep) =
             (std::pin::pin!(state.growth.due()), std::pin::pin!(R::sleep(SWEEP + until_next_second::<R>())));
@@ -40,19 +43,54 @@ pub(crate) async fn run<R: Runtime>(
                     // The retained entries may be large, so purge all that the previous snapshot covers.
                     purge(&raft, previous, keep_entries).await;
                 }
+                is_renewed = false;
+                // Under load, snapshots can be due more often than the sweep.
+                if let Err(error) = remove_old::<R>(&state, started).await {
+                    tracing::warn!(%error, "failed to remove an old snapshot");
+                }
             }
             Either::Right(_) if state.snapshots.current().is_none() => {}
             Either::Right(_) => {
                 // A snapshot may have completed after its caller gave up.
                 purge(&raft, None, keep_entries).await;
-                let (snapshots, now) = (state.snapshots.clone(), started.elapsed());
-                let unix = unix_ms(R::wall_clock());
-                if let Err(error) = R::blocking(move || snapshots.sweep(now, unix)).await {
+                let is_idle = std::mem::replace(&mut swept_at, state.applied()) == swept_at;
+                let renewed = match remove_old::<R>(&state, started).await {
+                    Ok(true) if is_idle || !is_renewed => {
+                        is_renewed = true;
+                        renew(&raft, &state).await
+                    }
+                    removed => removed.map(drop),
+                };
+                if let Err(error) = renewed {
                     tracing::warn!(%error, "failed to remove an old snapshot");
                 }
             }
         }
     }
+}
+
+/// Removes superseded snapshots, and refits a short log. Returns whether its snapshot is outdated.
+async fn remove_old<R: Runtime>(state: &Arc<ReplicaState>, started: R::Instant) -> Result<bool> {
+    let (state, now, unix) = (state.clone(), started.elapsed(), unix_ms(R::wall_clock()));
+    R::blocking(move || {
+        if state.growth.is_fitted() {
+            state.snapshots.data_bytes().into_iter().for_each(|bytes| state.growth.fit_to(bytes));
+        }
+        state.snapshots.sweep(now, unix)?;
+        Ok(state.growth.is_fitted() && state.snapshots.is_outdated()?)
+    })
+    .await
+}
+
+/// Starts a snapshot, even if nothing was applied since the last one.
+async fn renew<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>) -> Result<()> {
+    // Most of the data reaches the disk here, while further commands are applied. With frequent snapshots, a second
+    // flush for each would double the merges.
+    if !state.growth.is_fitted() {
+        let data = state.snapshots.data();
+        R::blocking(move || data.flush()).await?;
+    }
+    raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }
 
 /// Takes a snapshot and purges the log that it covers, except for the last entries that a follower still
@@ -102,9 +140,6 @@ async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout
     if metrics.borrow_watched().snapshot.is_some_and(|id| id.index >= applied) {
         return Ok(());
     }
-    // Most of the data reaches the disk here, while further commands are applied.
-    let data = state.snapshots.data();
-    R::blocking(move || data.flush()).await?;
-    raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
+    renew(raft, state).await?;
     wait_until(raft, timeout, |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied)).await
 }

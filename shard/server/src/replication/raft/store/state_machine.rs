@@ -17,9 +17,9 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft_rt::Instant;
-use tokio::sync::Notify;
 use uuid::Uuid;
 
+use super::growth::Growth;
 use super::snapshot::{Frozen, SnapshotHandle, SnapshotSet};
 use super::unapplied::Unapplied;
 use crate::planted::{Bug, planted};
@@ -145,45 +145,6 @@ impl ReplicaState {
             None => StoredMembership::default(),
         };
         Ok((table.applied().map(log_id), membership))
-    }
-}
-
-/// Tracks the entries applied since the last snapshot, and signals when the next snapshot is due.
-pub(crate) struct Growth {
-    entries: AtomicU64,
-    bytes: AtomicU64,
-    max_entries: u64,
-    max_bytes: u64,
-    due: Notify,
-}
-
-impl Growth {
-    pub(crate) fn new(max_entries: u64, max_bytes: u64) -> Self {
-        Growth {
-            entries: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
-            max_entries,
-            max_bytes,
-            due: Notify::new(),
-        }
-    }
-
-    fn add(&self, entries: u64, bytes: u64) {
-        let entries = self.entries.fetch_add(entries, Ordering::Relaxed) + entries;
-        let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if entries >= self.max_entries || bytes >= self.max_bytes {
-            self.due.notify_one();
-        }
-    }
-
-    /// Completes when a snapshot is due.
-    pub(crate) async fn due(&self) {
-        self.due.notified().await;
-    }
-
-    fn reset(&self) {
-        self.entries.store(0, Ordering::Relaxed);
-        self.bytes.store(0, Ordering::Relaxed);
     }
 }
 

@@ -16,9 +16,10 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::{AsyncRuntime, Instant};
 use tempfile::TempDir;
 
+use super::growth::Growth;
 use super::log::Log;
 use super::snapshot::{DurablePosition, SnapshotSet};
-use super::state_machine::{Growth, ReplicaState, StateMachine};
+use super::state_machine::{ReplicaState, StateMachine};
 use crate::replication::raft::ReplicaData;
 use crate::replication::raft::heartbeats::clocks::VoterClocks;
 use crate::replication::raft::types::Types;

@@ -13,6 +13,9 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::{HeldSnapshot, ReplicaData, SnapshotHandle, SnapshotSet};
 
+/// A checkpoint is not replaced to free fewer bytes than this.
+const MIN_RENEWED_BYTES: u64 = 4 << 20;
+
 impl SnapshotSet {
     /// Freezes the current data. There must be no concurrent writes. For in-memory data this only takes a
     /// view, and [`Frozen::finish`] does the work.
@@ -49,6 +52,26 @@ impl SnapshotSet {
         let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
         let state = self.state.lock().unpoisoned();
         Ok(has_file || state.checkpoint_bytes != Some(bytes) || unshared > state.unshared_bytes)
+    }
+
+    /// Returns the size of the data, if its snapshots are checkpoints.
+    pub(crate) fn data_bytes(&self) -> Option<u64> {
+        let ReplicaData::Checkpointed(data) = &self.data else { return None };
+        Some(data.size_bytes())
+    }
+
+    /// Returns whether merges have replaced so many tables of the current checkpoint that a new one is worthwhile. It
+    /// is not once a follower has asked for the snapshot, because the follower needs the log from there on.
+    pub(crate) fn is_outdated(&self) -> Result<bool> {
+        let bytes = self.data_bytes().filter(|bytes| *bytes >= MIN_RENEWED_BYTES);
+        let (Some(bytes), Some(current), Ok(_no_writer)) = (bytes, self.current(), self.writing.try_lock())
+        else {
+            return Ok(false);
+        };
+        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
+        let replaced = unshared.saturating_sub(self.state.lock().unpoisoned().unshared_bytes);
+        Ok(replaced >= MIN_RENEWED_BYTES.max(bytes / 8)
+            && self.store.list()?.iter().all(|info| info.meta.id != current.id))
     }
 
     /// Returns the total file size of the current checkpoint.
