@@ -170,7 +170,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let commands = batch::encode(&[request("op=put;rid=1", Some("1".into())), request("op=increment", None)]);
     let kind = ChangeKind::Put(Value { payload: "v".into(), encoding: "e".into(), attachment: None });
     let change = Change {
-        is_captured: false,
+        origin: Default::default(),
         key: key("a/e"),
         revision: 2,
         created_revision: 1,

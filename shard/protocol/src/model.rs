@@ -19,7 +19,7 @@ pub mod settings;
 pub mod usage;
 
 pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
-pub use change::{Change, ChangeKind};
+pub use change::{Change, ChangeKind, Origin};
 pub use claim::{CLAIM_ENTRY, ClaimEntry, Ending, Failure, MAX_WAITERS, Retries, claim_key};
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,

@@ -31,7 +31,20 @@ pub struct Change {
     pub time: u64,
     /// Put or delete.
     pub kind: ChangeKind,
-    /// Whether [`Operation::Capture`](super::Operation::Capture) made the change. Known only while it is applied.
+    /// What made the change. Known only while it is applied.
     #[serde(skip)]
-    pub is_captured: bool,
+    pub origin: Origin,
+}
+
+/// What made a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// Any operation but the following.
+    #[default]
+    Command,
+    /// [`Operation::Capture`](super::Operation::Capture).
+    Sample,
+    /// [`Operation::CaptureWildcard`](super::Operation::CaptureWildcard).
+    Wildcard,
 }

@@ -200,6 +200,8 @@ pub enum Operation {
         /// The changes. None may concern an object that another client has written since the first takeover.
         steps: Vec<Step>,
     },
+    /// Like [`Operation::Capture`], for the keys that match a sample with wildcards.
+    CaptureWildcard(Vec<Step>),
 }
 
 /// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
@@ -316,7 +318,8 @@ impl Operation {
             | Operation::Conditional { .. }
             | Operation::Load(_)
             | Operation::Mirror { .. }
-            | Operation::Capture(_) => self.steps().any(|step| !matches!(step, Step::Delete { .. })),
+            | Operation::Capture(_)
+            | Operation::CaptureWildcard(_) => self.steps().any(|step| !matches!(step, Step::Delete { .. })),
         }
     }
 
@@ -331,6 +334,7 @@ impl Operation {
             | Operation::Peek
             | Operation::Mirror { .. }
             | Operation::Capture(_)
+            | Operation::CaptureWildcard(_)
             | Operation::Load(_) => true,
             Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
             Operation::Txn { checks, .. } => {
@@ -360,6 +364,7 @@ impl Operation {
             Operation::Conditional { .. }
             | Operation::Load(_)
             | Operation::Capture(_)
+            | Operation::CaptureWildcard(_)
             | Operation::Mirror { .. } => of_steps.cloned().collect(),
             Operation::Claim { .. } | Operation::Peek | Operation::Upkeep(_) => Vec::new(),
         }
@@ -370,9 +375,10 @@ impl Operation {
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
         let (first, second): (&[Step], &[Step]) = match self {
             Operation::Txn { then, otherwise, .. } => (then, otherwise),
-            Operation::Capture(steps) | Operation::Load(steps) | Operation::Mirror { steps, .. } => {
-                (steps, &[])
-            }
+            Operation::Capture(steps)
+            | Operation::CaptureWildcard(steps)
+            | Operation::Load(steps)
+            | Operation::Mirror { steps, .. } => (steps, &[]),
             Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
             _ => (&[], &[]),
         };

@@ -48,7 +48,9 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
         ),
         Operation::Peek => (vec![op("peek")], Body::default()),
         // Clients may not send upkeep commands: a node rejects this operation name.
-        Operation::Upkeep(_) | Operation::Capture(_) => (vec![op("upkeep")], Body::default()),
+        Operation::Upkeep(_) | Operation::Capture(_) | Operation::CaptureWildcard(_) => {
+            (vec![op("upkeep")], Body::default())
+        }
         Operation::Load(steps) => packed(steps, [("history", "none".to_owned())]),
         Operation::Mirror { fence, takeover, steps } => packed(steps, fence.parameters(takeover)),
         Operation::Txn { checks, then, otherwise } => {

@@ -95,7 +95,7 @@ pub(super) fn take_key(rest: &mut Rest<'_>) -> Option<ObjectKey> {
 
 fn take_change(payload: &Bytes, rest: &mut Rest<'_>) -> Option<Change> {
     Some(Change {
-        is_captured: false,
+        origin: Default::default(),
         key: take_key(rest)?,
         revision: rest.take_u64()?,
         created_revision: rest.take_u64()?,

@@ -14,7 +14,7 @@ type Row = (String, u64, u64, u64, u64, u64, bool, String, Vec<u8>, Vec<u8>);
 fn change(path: (&str, Option<&str>), kind: ChangeKind) -> Change {
     let key = key(path.0, path.1);
     Change {
-        is_captured: false,
+        origin: Default::default(),
         key,
         revision: 5,
         created_revision: 2,
@@ -39,7 +39,7 @@ fn any_change() -> impl Strategy<Value = Change> {
         |([revision, created_revision, version, expires_unix_ms, time], object, entry, kind)| {
             let key = key(&object, entry.as_deref());
             Change {
-                is_captured: false,
+                origin: Default::default(),
                 key,
                 revision,
                 created_revision,

@@ -41,7 +41,7 @@ fn read_reply_has_the_stored_value_and_the_concrete_key_of_its_plane() {
 #[test]
 fn an_event_is_a_put_or_a_delete_with_its_own_revision() {
     let change = |kind| Change {
-        is_captured: false,
+        origin: Default::default(),
         key: key("alice", None),
         revision: 5,
         created_revision: 1,

@@ -153,9 +153,10 @@ pub(crate) fn size(command: &Command) -> usize {
         Operation::Put { value, .. } | Operation::Claim { worker: value, .. } => bytes(value),
         Operation::Conditional { step: only, .. } => step(only),
         Operation::Fail { reason, .. } => reason.len() + PART_BYTES,
-        Operation::Load(steps) | Operation::Capture(steps) | Operation::Mirror { steps, .. } => {
-            steps.iter().map(step).sum()
-        }
+        Operation::Load(steps)
+        | Operation::Capture(steps)
+        | Operation::CaptureWildcard(steps)
+        | Operation::Mirror { steps, .. } => steps.iter().map(step).sum(),
         Operation::Lock(request) => request.payload.len() + PART_BYTES,
         Operation::Txn { then, otherwise, checks } => {
             then.iter().chain(otherwise).map(step).sum::<usize>() + checks.len() * PART_BYTES

@@ -135,6 +135,6 @@ fn put_of(key: ObjectKey, record: Record) -> Change {
         expires_unix_ms,
         time,
         kind: ChangeKind::Put(value),
-        is_captured: false,
+        origin: Default::default(),
     }
 }

@@ -173,7 +173,10 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
         Operation::Txn { then, otherwise, .. } => {
             [then, otherwise].map(|steps| steps.iter().filter_map(of_step).collect()).into()
         }
-        Operation::Load(steps) | Operation::Capture(steps) | Operation::Mirror { steps, .. } => {
+        Operation::Load(steps)
+        | Operation::Capture(steps)
+        | Operation::CaptureWildcard(steps)
+        | Operation::Mirror { steps, .. } => {
             vec![steps.iter().filter_map(of_step).collect()]
         }
         Operation::Conditional { step, .. } => vec![of_step(step).into_iter().collect()],

@@ -20,7 +20,9 @@ use super::layout::Head;
 use super::overlay::Overlay;
 use crate::Result;
 use crate::planted::{Bug, planted};
-use crate::state::{Change, Condition, Done, LockRequest, Mode, Operation, Outcome, Refusal, Share, Step};
+use crate::state::{
+    Change, Condition, Done, LockRequest, Mode, Operation, Origin, Outcome, Refusal, Share, Step,
+};
 
 /// Bytes of existing values that merges and touches may rewrite in one log entry, and in one transaction. Such a
 /// command is small, but its change holds the entire value. Changing the limit requires a new format.
@@ -122,7 +124,10 @@ impl Executor<'_, '_> {
             Operation::Mirror { fence, takeover, steps } => {
                 return Ok(self.mirror(fence, takeover, steps)?.map_or_else(Outcome::Refused, Outcome::Txn));
             }
-            Operation::Capture(steps) => return self.capture(steps).map(Outcome::Txn),
+            Operation::Capture(steps) => return self.capture(steps, Origin::Sample).map(Outcome::Txn),
+            Operation::CaptureWildcard(steps) => {
+                return self.capture(steps, Origin::Wildcard).map(Outcome::Txn);
+            }
             Operation::Peek => return Ok(Outcome::Refused(Refusal::NothingToClaim)),
             Operation::Fail { key, revision, reason } => {
                 return Ok(self.fail(&key, revision, reason)?.map_or_else(Outcome::Refused, Outcome::Done));

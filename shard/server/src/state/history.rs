@@ -273,6 +273,6 @@ fn decode(revision: u64, row: &Bytes) -> Result<Change> {
         expires_unix_ms: header.expires_unix_ms,
         time: header.time,
         kind,
-        is_captured: false,
+        origin: Default::default(),
     })
 }

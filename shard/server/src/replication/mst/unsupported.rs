@@ -33,8 +33,10 @@ pub fn unsupported(command: &Command) -> Option<&'static str> {
             Some(EXCLUSIVE)
         }
         Operation::Txn { checks, .. } if !checks.is_empty() => Some(IF),
-        Operation::Txn { .. } | Operation::Load(_) | Operation::Capture(_) | Operation::Mirror { .. } => {
-            command.operation.steps().find_map(of_step)
-        }
+        Operation::Txn { .. }
+        | Operation::Load(_)
+        | Operation::Capture(_)
+        | Operation::CaptureWildcard(_)
+        | Operation::Mirror { .. } => command.operation.steps().find_map(of_step),
     }
 }

@@ -1,9 +1,6 @@
 //! The samples that a replica has received but does not know to be stored. Uses no clock and no I/O.
-//!
-//! Samples carry no id, so a change confirms the oldest held sample of its key that has the same value, and
-//! supersedes the samples before it. Any other change supersedes the samples that arrived before its commit time.
-//! Unless a command made it, it is remembered for a short time in case its sample follows.
 
+mod changes;
 mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,23 +8,13 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
-use super::sample::{AppliedChange, HeldSample};
+use super::sample::HeldSample;
 use super::wildcard::Wildcard;
-use crate::ntp::ntp64_ms;
 use crate::planted::{Bug, planted};
 use crate::state::Step;
 
-/// How long a change waits for its sample.
-const EARLY: Duration = Duration::from_secs(5);
-/// Maximum number of fingerprints that the keys remember.
-const MAX_EARLY: usize = 1 << 16;
 /// Maximum number of keys whose `every` interval is tracked. The samples of further keys are not delayed.
 const MAX_KEYS: usize = 1 << 18;
-/// Number of the oldest samples of a key among which that of an entry is searched.
-const SEARCHED_SAMPLES: usize = 256;
-/// With `every`, only the newest sample is held, so a change that commits this soon after its arrival may be
-/// that of an older sample.
-const COMMIT_DELAY_MS: u64 = 1000;
 /// The delay of a sample that equals a change other than the last one. If it is only late, the next sample follows.
 const DOUBT: Duration = Duration::from_secs(1);
 /// When the keys of a page are due, and then the samples that a command waits for: before all others.
@@ -36,6 +23,15 @@ const URGENT: Duration = Duration::from_nanos(1);
 
 /// The position of a sample in the order of arrival, starting at 1.
 pub(super) type Number = u64;
+
+/// A sample in flight.
+#[derive(Debug)]
+pub(super) struct Taken {
+    pub(super) number: Number,
+    pub(super) step: Step,
+    /// See [`HeldSample::is_expanded`].
+    pub(super) is_expanded: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -113,6 +109,22 @@ impl Samples {
 }
 
 impl KeyState {
+    /// Appends a sample, in place of those that would be written after it or that `every` skips.
+    fn hold(&mut self, samples: &mut Samples, mut due: Duration, sample: HeldSample) {
+        let is_thinned = sample.every.is_some();
+        let is_replaced = move |older: Duration| is_thinned || older > due;
+        while let Some(&older) =
+            self.held.back().filter(|older| samples.due(**older).is_some_and(is_replaced))
+        {
+            // A key that is published faster than the backlog is written must not lose its place each time.
+            due = due.min(samples.due(older).unwrap_or(due));
+            self.held.pop_back();
+            samples.remove(older);
+        }
+        self.held.push_back(samples.insert(due, sample));
+        self.newest = samples.last;
+    }
+
     fn expire(&mut self, now: Duration) {
         if now > self.early_until {
             self.early.clear();
@@ -188,17 +200,7 @@ impl Backlog {
             }
             None => state.early.clear(),
         }
-        let is_thinned = sample.every.is_some();
-        let is_replaced = move |older: Duration| is_thinned || older > due;
-        while let Some(&older) =
-            state.held.back().filter(|older| samples.due(**older).is_some_and(is_replaced))
-        {
-            // A key that is published faster than the backlog is written must not lose its place each time.
-            due = due.min(samples.due(older).unwrap_or(due));
-            state.held.pop_back();
-            samples.remove(older);
-        }
-        state.held.push_back(samples.insert(due, sample));
+        state.hold(samples, due, sample);
     }
 
     /// Drops the oldest sample of a key that is not in flight, in favor of a newer one. Returns when it was due.
@@ -234,115 +236,6 @@ impl Backlog {
             || self.wildcards.iter().any(|(number, wildcard)| *number <= last && wildcard.concerns(keys))
     }
 
-    /// Releases the samples that a change confirms or supersedes.
-    pub(super) fn confirm(&mut self, change: AppliedChange, now: Duration) {
-        let first_wildcard = self.first_wildcard();
-        let state = self.keys.entry(change.key.clone()).or_default();
-        state.changed = change.time;
-        state.expire(now);
-        let is_superseded = change.fingerprint.is_some_and(|fingerprint| {
-            std::iter::from_fn(|| state.superseded.pop_front()).any(|older| older == fingerprint)
-        });
-        let explains = |(_, wildcard): &&(Number, Wildcard)| {
-            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
-        };
-        let wildcard = self.wildcards.iter().find(explains).map(|(number, _)| *number);
-        let before = |wildcard: Number| state.held.partition_point(|number| *number < wildcard);
-        let before_wildcard = wildcard.filter(|_| change.is_captured).map(before);
-        let mut held = state.held.iter().filter_map(|number| self.samples.get(*number));
-        let own = held
-            .clone()
-            .position(|sample| Some(sample.fingerprint) == change.fingerprint)
-            // The samples between a wildcard and a later sample with its value may not be stored yet.
-            .filter(|at| !is_superseded && before_wildcard.is_none_or(|before| *at <= before));
-        // A sample in doubt may belong to an earlier change, and then the sample of this one is still on its way.
-        let is_received = is_superseded || own.is_some_and(|at| state.held[at] != state.doubted);
-        let may_be_delayed = change.fingerprint.is_some() && !change.is_delete;
-        let is_newer = |sample: &HeldSample| {
-            let delay = sample.every.filter(|_| may_be_delayed).map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
-            sample.arrival.wall.saturating_add(delay) >= change.time
-        };
-        let released = own
-            .map(|at| at + 1)
-            .or_else(|| is_superseded.then_some(0))
-            .or(before_wildcard)
-            .or_else(|| held.position(is_newer))
-            .unwrap_or(state.held.len());
-        for number in state.held.drain(..released) {
-            let is_remembered =
-                change.fingerprint.is_none() && number != state.doubted && self.early < MAX_EARLY;
-            if let Some(sample) = self.samples.remove(number).filter(|_| is_remembered) {
-                self.early += 1;
-                state.superseded.push_back(sample.fingerprint);
-                state.early_until = now + EARLY;
-            }
-        }
-        // A put with wildcards was expanded for a value that no longer exists.
-        while change.is_delete
-            && let Some(&next) = state.held.front()
-            && self.samples.due(next).is_some()
-            && self.samples.get(next).is_some_and(HeldSample::is_expanded)
-        {
-            state.held.pop_front();
-            self.samples.remove(next);
-        }
-        let has_arrived = is_received || wildcard.is_some();
-        if has_arrived {
-            state.early.clear();
-        }
-        if let Some(fingerprint) = change.fingerprint.filter(|_| !has_arrived && self.early < MAX_EARLY) {
-            self.early += 1;
-            state.early.push_back(fingerprint);
-            state.early_until = now + EARLY;
-        }
-        if !state.is_needed(now, first_wildcard) {
-            self.keys.remove(&change.key);
-        }
-    }
-
-    /// Releases the sample of a series that became the entry with this time. Without a timestamp, that is the nearest
-    /// one within `tolerance` that has the same value. Returns whether there is one.
-    pub(super) fn confirm_entry(
-        &mut self,
-        change: &AppliedChange,
-        time: u64,
-        tolerance: u64,
-        now: Duration,
-    ) -> bool {
-        let Some(state) = self.keys.get_mut(&change.key) else { return false };
-        if state.matched.contains(&time) {
-            return true;
-        }
-        let mut nearest = None;
-        for &number in state.held.iter().take(SEARCHED_SAMPLES) {
-            let Some(sample) = self.samples.get(number) else { continue };
-            let distance = sample.time.map_or(u64::MAX, |own| own.abs_diff(time));
-            if distance == 0 || (distance <= tolerance && Some(sample.fingerprint) == change.fingerprint) {
-                nearest = nearest.into_iter().chain([(distance, number)]).min();
-            }
-            if distance == 0 {
-                break;
-            }
-        }
-        let Some((distance, number)) = nearest else { return false };
-        if distance > 0 {
-            state.matched.push_front(time);
-            state.matched.truncate(SEARCHED_SAMPLES);
-            state.early_until = now + EARLY;
-        }
-        self.settle(number, now);
-        true
-    }
-
-    /// Like [`Backlog::confirm`], for a stored value, whose change may have been seen already.
-    pub(super) fn confirm_stored(&mut self, stored: AppliedChange, now: Duration) {
-        let Some(state) = self.keys.get(&stored.key) else { return };
-        let oldest = state.held.front().and_then(|number| self.samples.get(*number));
-        if stored.time > state.changed && oldest.is_some_and(|sample| stored.time > sample.arrival.wall) {
-            self.confirm(stored, now);
-        }
-    }
-
     /// Returns the first samples that are due at `until`, in order, while `fits` accepts them. They are in flight until
     /// [`Backlog::settle`] or [`Backlog::retry`].
     pub(super) fn take_due(
@@ -350,14 +243,14 @@ impl Backlog {
         until: Duration,
         now: Duration,
         mut fits: impl FnMut(&HeldSample) -> bool,
-    ) -> Vec<(Number, Step)> {
+    ) -> Vec<Taken> {
         let due = self.samples.waiting.range(..=(until, Number::MAX)).copied();
         let places = due.take_while(|(_, number)| self.samples.get(*number).is_some_and(&mut fits)).collect();
         self.take(places, now)
     }
 
     /// Like [`Backlog::take_due`], for the keys whose newest sample should have been proposed before `cutoff`.
-    pub(super) fn take_overdue(&mut self, cutoff: Duration, now: Duration) -> Vec<(Number, Step)> {
+    pub(super) fn take_overdue(&mut self, cutoff: Duration, now: Duration) -> Vec<Taken> {
         let newest = |number| self.samples.get(*self.keys.get(&self.samples.get(number)?.key)?.held.back()?);
         let due = self.samples.waiting.range(..=(cutoff, Number::MAX)).copied();
         let places = due
@@ -366,7 +259,7 @@ impl Backlog {
         self.take(places, now)
     }
 
-    fn take(&mut self, places: Vec<(Duration, Number)>, now: Duration) -> Vec<(Number, Step)> {
+    fn take(&mut self, places: Vec<(Duration, Number)>, now: Duration) -> Vec<Taken> {
         let is_tracked = self.keys.len() <= MAX_KEYS;
         let take = |(due, number)| {
             self.samples.waiting.remove(&(due, number));
@@ -376,7 +269,7 @@ impl Backlog {
             if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
                 state.quiet_until = now + every;
             }
-            Some((number, sample.step()))
+            Some(Taken { number, step: sample.step(), is_expanded: sample.is_expanded() })
         };
         places.into_iter().filter_map(take).collect()
     }

@@ -13,6 +13,7 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
+use super::clock::CommitClock;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
 use super::wildcard::Wildcard;
@@ -22,7 +23,8 @@ use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, Replay, Role, ShardState, ShardStatus};
 use crate::runtime::ntp64;
 use crate::shard::budget::{Budget, Limits, Reservation};
-use crate::state::{Change, ChangeKind, Mode};
+use crate::shard::write_counts::CollectionCounts;
+use crate::state::{Change, ChangeKind, Mode, Origin};
 
 /// Budget used by a sample in addition to its value.
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
@@ -70,8 +72,7 @@ pub(super) struct Received {
     /// The gets and the waiting commands, each with the last sample that arrived before it.
     pub(super) gets: Vec<(Number, Get)>,
     commands: Vec<(Number, Vec<ObjectKey>, oneshot::Sender<()>)>,
-    /// The latest commit time seen, and when it was seen.
-    committed: (u64, Duration),
+    clock: CommitClock,
     /// The time of arrival of the last sample of a series.
     stamped: u64,
     swept: Duration,
@@ -86,6 +87,7 @@ pub(super) struct Received {
 #[derive(Debug)]
 pub struct CaptureInbox {
     pub(super) collection: CollectionName,
+    pub(super) counts: CollectionCounts,
     pub(super) captures: watch::Sender<Vec<Arc<Capture>>>,
     /// Notified when there is new work.
     pub(super) filled: Notify,
@@ -101,13 +103,14 @@ pub struct CaptureInbox {
 
 impl CaptureInbox {
     pub(super) fn new(
-        collection: CollectionName,
+        counts: CollectionCounts,
         budgets: Budgets,
         publishers: Arc<Publishers>,
         now: fn() -> Arrival,
     ) -> Arc<Self> {
         Arc::new(CaptureInbox {
-            collection,
+            collection: counts.collection.clone(),
+            counts,
             captures: watch::Sender::default(),
             filled: Notify::new(),
             publishers,
@@ -184,13 +187,13 @@ impl CaptureInbox {
     fn count_overload(&self, role: Role) {
         match role {
             Role::Following => drop(self.overflowed.fetch_add(1, Ordering::Relaxed)),
-            _ => DropReason::Overload.count(&self.collection, 1),
+            _ => DropReason::Overload.count(&self.counts, 1),
         }
     }
 
     /// Counts the samples that did not fit while this replica followed one that has since failed.
     pub(super) fn count_overflowed(&self) {
-        DropReason::Overload.count(&self.collection, self.overflowed.swap(0, Ordering::Relaxed));
+        DropReason::Overload.count(&self.counts, self.overflowed.swap(0, Ordering::Relaxed));
     }
 
     /// Locks the backlog for a sample, and returns its time of arrival.
@@ -200,11 +203,10 @@ impl CaptureInbox {
         let Arrival { uptime, wall } = (self.now)();
         if !has_task && uptime >= received.swept + SWEEP_INTERVAL {
             received.swept = uptime;
-            DropReason::Unavailable.count(&self.collection, received.backlog.sweep(uptime, HOLD));
+            DropReason::Unavailable.count(&self.counts, received.backlog.sweep(uptime, HOLD));
         }
         // Log time is ahead of a wall clock that is slow or was set back.
-        let (time, seen) = received.committed;
-        let log_time = time.saturating_add(ntp64(uptime.saturating_sub(seen))).max(replay.log_time);
+        let log_time = received.clock.log_time(uptime).max(replay.log_time);
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
@@ -228,7 +230,7 @@ impl CaptureInbox {
             let time = time.unwrap_or(received.stamped);
             (sample.time, sample.ttl) = (Some(time), remaining(retention, time, now));
             if sample.ttl.is_none() {
-                return DropReason::InvalidTime.count(&self.collection, usize::from(role != Role::Following));
+                return DropReason::InvalidTime.count(&self.counts, usize::from(role != Role::Following));
             }
         }
         sample.reservation = loop {
@@ -251,21 +253,13 @@ impl CaptureInbox {
     pub(super) fn offer_wildcard(&self, capture: Arc<Capture>, keys: KeyExpr<'static>, value: Option<Value>) {
         let (role, bytes, fingerprint) =
             (self.role(), weight(value.as_ref()) + keys.len(), fingerprint(value.as_ref()));
-        let (mut received, arrival) = self.arrive();
-
+        let (is_marked, (mut received, arrival)) = (self.marks_samples(), self.arrive());
         let reserved = self.budgets(role).iter().find_map(|budget| budget.reserve(bytes));
         let Some(_reservation) = reserved.map(Arc::new) else { return self.count_overload(role) };
         let until = (role != Role::Serving).then_some(arrival.wall);
-        received.backlog.add_wildcard(Wildcard {
-            capture,
-            keys,
-            value,
-            fingerprint,
-            arrival,
-            until,
-            after: None,
-            _reservation,
-        });
+        let wildcard =
+            Wildcard { capture, keys, value, fingerprint, arrival, until, after: None, _reservation };
+        received.backlog.add_wildcard(wildcard, is_marked);
         self.filled.notify_one();
     }
 
@@ -333,25 +327,29 @@ impl CaptureInbox {
         let is_held = |key| received.backlog.delays(&[held_key(key)], Number::MAX);
         let recent = changes
             .iter()
-            .filter(|change| !is_serving || change.is_captured)
+            .filter(|change| !is_serving || change.origin != Origin::Command)
             // In a series, commands and expiries concern other entries than the held samples.
             .filter(|change| {
-                !is_series || (change.kind != ChangeKind::Delete && (change.is_captured || !is_marked))
+                !is_series
+                    || (change.kind != ChangeKind::Delete && (change.origin != Origin::Command || !is_marked))
             })
             .filter(|change| change.time >= since || (has_followed && is_held(&change.key)))
             .collect::<Vec<_>>();
         if let Some(first) = recent.first().filter(|_| !is_serving) {
-            let before = received.committed.0.max(first.time.saturating_sub(1));
+            let before = received.clock.latest().max(first.time.saturating_sub(1));
             received.backlog.limit_wildcards(before);
             self.overflowed.store(0, Ordering::Relaxed);
             self.filled.notify_one();
         }
+        changes.iter().for_each(|change| received.clock.observe(change.time, now));
         for change in recent {
             let value = if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None };
-            let fingerprint = (change.is_captured || !is_marked).then(|| fingerprint(value));
+            let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
             let applied = AppliedChange {
                 key: held_key(&change.key),
-                is_captured: change.is_captured,
+                origin: change.origin,
+                committed_by: (received.clock.committed_by(change.time, wall, now))
+                    .filter(|_| fingerprint.is_none() && role == Role::Following && replay.has_caught_up),
                 is_delete: value.is_none(),
                 fingerprint,
                 time: change.time,
@@ -366,8 +364,6 @@ impl CaptureInbox {
             }
             received.backlog.confirm(applied, now);
         }
-        received.committed =
-            changes.iter().map(|change| (change.time, now)).fold(received.committed, Ord::max);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metrics::counter;
 use odgm_shard_protocol::model::series;
-use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
+use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_storage::data::Direction;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -14,7 +14,8 @@ use crate::cluster::capture::Capture;
 use crate::ntp::unix_ms;
 use crate::shard::budget::Reservation;
 use crate::shard::metrics::CAPTURE_DROPPED;
-use crate::state::{ObjectView, Step};
+use crate::shard::write_counts::{CollectionCounts, WriteResult};
+use crate::state::{ObjectView, Origin, Step};
 
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
@@ -97,11 +98,13 @@ pub(super) struct AppliedChange {
     pub(super) key: ObjectKey,
     /// `None` if a command is known to have made the change.
     pub(super) fingerprint: Option<u64>,
-    /// Whether a sample is known to have made the change.
-    pub(super) is_captured: bool,
+    /// [`Origin::Command`] with a fingerprint means that the origin is unknown.
+    pub(super) origin: Origin,
     pub(super) is_delete: bool,
     /// The commit time, NTP64.
     pub(super) time: u64,
+    /// The uptime by which it was committed, if the wall clock cannot be compared with `time`.
+    pub(super) committed_by: Option<Duration>,
 }
 
 /// Returns the last changes of keys: their values, and their retained deletes after a commit time. Blocks on disk I/O.
@@ -112,7 +115,8 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
             Ok(Some(record)) => changes.push(AppliedChange {
                 key,
                 fingerprint: Some(fingerprint(Some(&record.value))),
-                is_captured: false,
+                origin: Origin::Command,
+                committed_by: None,
                 is_delete: false,
                 time: record.time,
             }),
@@ -125,7 +129,8 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
     changes.extend(deletes.map(|change| AppliedChange {
         key: change.key,
         fingerprint: None,
-        is_captured: false,
+        origin: Origin::Command,
+        committed_by: None,
         is_delete: true,
         time: change.time,
     }));
@@ -164,7 +169,7 @@ impl DropReason {
         DropReason::Unavailable,
     ];
 
-    pub(super) fn count(self, collection: &CollectionName, samples: usize) {
+    pub(super) fn count(self, counts: &CollectionCounts, samples: usize) {
         let reason = match self {
             DropReason::KeyTooLong => "key_too_long",
             DropReason::InvalidValue => "invalid_value",
@@ -175,7 +180,8 @@ impl DropReason {
             DropReason::Overload => "overload",
             DropReason::Unavailable => "unavailable",
         };
-        counter!(CAPTURE_DROPPED, "collection" => collection.to_string(), "reason" => reason)
+        counts.add(WriteResult::Dropped(reason), samples);
+        counter!(CAPTURE_DROPPED, "collection" => counts.collection.to_string(), "reason" => reason)
             .increment(samples as u64);
     }
 }

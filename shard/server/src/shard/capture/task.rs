@@ -13,7 +13,7 @@ use odgm_transport::session::Declaration;
 use odgm_transport::{KeyExpr, Session};
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::Number;
+use super::backlog::Taken;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::sample::{DropReason, HOLD, last_changes};
 use crate::cluster::capture::Capture;
@@ -22,7 +22,8 @@ use crate::runtime::Runtime;
 use crate::shard::budget::mode_changed;
 use crate::shard::handler::RequestHandler;
 use crate::shard::metrics::CAPTURED;
-use crate::state::{Mode, Step};
+use crate::shard::write_counts::WriteResult;
+use crate::state::Mode;
 
 /// Maximum number of samples in one round.
 const ROUND_SAMPLES: usize = 4096;
@@ -173,7 +174,7 @@ impl<R: Runtime> CaptureTask<R> {
         }
         let left = self.inbox.lock().backlog.sweep(Duration::MAX, Duration::ZERO);
         if self.inbox.role() != Role::Following {
-            DropReason::Unavailable.count(&self.inbox.collection, left);
+            DropReason::Unavailable.count(&self.inbox.counts, left);
         }
         while self.reads.next().await.is_some() {}
     }
@@ -218,7 +219,7 @@ impl<R: Runtime> CaptureTask<R> {
         let state = self.handler.state.clone();
         let page = R::blocking(move || wildcard.next_page(&state.view())).await;
         if page.is_err() {
-            DropReason::Unavailable.count(&self.inbox.collection, 1);
+            DropReason::Unavailable.count(&self.inbox.counts, 1);
         }
         self.inbox.lock().backlog.add_page(page.unwrap_or_default());
         self.last_stored = Some(R::uptime());
@@ -236,7 +237,7 @@ impl<R: Runtime> CaptureTask<R> {
         };
         let expired = self.inbox.lock().backlog.sweep(now, hold);
         if role != Role::Following {
-            DropReason::Unavailable.count(&self.inbox.collection, expired);
+            DropReason::Unavailable.count(&self.inbox.counts, expired);
             self.inbox.count_overflowed();
         }
     }
@@ -266,7 +267,7 @@ impl<R: Runtime> CaptureTask<R> {
             && self.handler.limits.borrow().quota.writes_per_second.is_none()
     }
 
-    async fn take_due(&mut self, until: Duration) -> Vec<(Number, Step)> {
+    async fn take_due(&mut self, until: Duration) -> Vec<Taken> {
         self.read_page(Duration::MAX).await;
         let (mut count, mut bytes) = (0, 0);
         self.inbox.lock().backlog.take_due(until, R::uptime(), |sample| {
@@ -278,7 +279,7 @@ impl<R: Runtime> CaptureTask<R> {
     }
 
     /// Writes one round. Returns `false` if some samples have to be written again.
-    async fn write(&mut self, samples: Vec<(Number, Step)>) -> bool {
+    async fn write(&mut self, samples: Vec<Taken>) -> bool {
         if samples.is_empty() {
             return true;
         }
@@ -290,11 +291,12 @@ impl<R: Runtime> CaptureTask<R> {
         };
         let written = self.handler.write_captured(samples, self.inbox.marks_samples(), give_up).await;
         self.stored.increment(written.stored as u64);
+        self.inbox.counts.add(WriteResult::Captured, written.stored);
         if written.stored > 0 {
             self.last_stored = Some(R::uptime());
         }
         for reasons in written.dropped.chunk_by(PartialEq::eq) {
-            reasons[0].count(&self.inbox.collection, reasons.len());
+            reasons[0].count(&self.inbox.counts, reasons.len());
         }
         let (backlog, now) = (&mut self.inbox.lock().backlog, R::uptime());
         written.settled.iter().for_each(|number| backlog.settle(*number, now));

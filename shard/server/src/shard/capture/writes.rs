@@ -9,7 +9,7 @@ use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::limits::{check_encoding, within};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
-use super::backlog::Number;
+use super::backlog::{Number, Taken};
 use super::sample::DropReason;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
@@ -33,19 +33,19 @@ pub(super) struct Written {
 }
 
 /// Samples of distinct keys that share a command.
-type Group = Vec<(Number, Step)>;
+type Group = Vec<Taken>;
 
 impl<R: Runtime> RequestHandler<R> {
     /// Writes samples in order, and waits for their outcomes until `give_up` completes.
     pub(super) async fn write_captured(
         &self,
-        mut samples: Vec<(Number, Step)>,
+        mut samples: Vec<Taken>,
         is_marked: bool,
         give_up: impl Future<Output = ()>,
     ) -> Written {
         let mut written = Written::default();
-        samples.retain(|(number, sample)| {
-            let Err(reason) = self.admit_captured(sample) else { return true };
+        samples.retain(|Taken { number, step, .. }| {
+            let Err(reason) = self.admit_captured(step) else { return true };
             written.dropped.push(reason);
             written.settled.push(*number);
             false
@@ -71,14 +71,14 @@ impl<R: Runtime> RequestHandler<R> {
                 Ok(rejected) => {
                     written.stored += group.len() - rejected;
                     written.dropped.extend(std::iter::repeat_n(DropReason::InvalidValue, rejected));
-                    written.settled.extend(group.iter().map(|(number, _)| *number));
+                    written.settled.extend(group.iter().map(|sample| sample.number));
                     if has_failures {
-                        stored_later.extend(group.into_iter().map(|(_, sample)| sample.key().clone()));
+                        stored_later.extend(group.into_iter().map(|sample| sample.step.key().clone()));
                     }
                 }
                 Err(reason) => {
-                    for (number, sample) in group.into_iter().rev() {
-                        if reason == DropReason::Unavailable && !stored_later.contains(sample.key()) {
+                    for Taken { number, step, .. } in group.into_iter().rev() {
+                        if reason == DropReason::Unavailable && !stored_later.contains(step.key()) {
                             written.failed.push(number);
                         } else {
                             written.settled.push(number);
@@ -106,28 +106,30 @@ impl<R: Runtime> RequestHandler<R> {
 }
 
 /// Splits samples into consecutive groups. One transaction costs much less than a command for each sample.
-fn group(samples: Vec<(Number, Step)>, most: usize) -> Vec<Group> {
+fn group(samples: Vec<Taken>, most: usize) -> Vec<Group> {
     let (mut groups, mut keys, mut bytes) = (Vec::<Group>::new(), HashSet::new(), 0);
-    for (number, sample) in samples {
-        if keys.len() >= most || bytes >= GROUP_BYTES || keys.contains(sample.key()) {
+    for sample in samples {
+        let is_other_kind = groups.last().is_some_and(|last| last[0].is_expanded != sample.is_expanded);
+        if is_other_kind || keys.len() >= most || bytes >= GROUP_BYTES || keys.contains(sample.step.key()) {
             keys.clear();
         }
         if keys.is_empty() {
             groups.push(Vec::new());
             bytes = 0;
         }
-        keys.insert(sample.key().clone());
-        bytes += if let Step::Put { value, .. } = &sample { value.size() } else { 0 };
-        groups.last_mut().expect("a group was pushed for the first key").push((number, sample));
+        keys.insert(sample.step.key().clone());
+        bytes += if let Step::Put { value, .. } = &sample.step { value.size() } else { 0 };
+        groups.last_mut().expect("a group was pushed for the first key").push(sample);
     }
     groups
 }
 
 fn command(group: &Group, is_marked: bool) -> Command {
-    let steps = || group.iter().map(|(_, sample)| sample.clone()).collect();
+    let steps = || group.iter().map(|sample| sample.step.clone()).collect();
     let operation = match group.as_slice() {
+        [first, ..] if is_marked && first.is_expanded => Operation::CaptureWildcard(steps()),
         _ if is_marked => Operation::Capture(steps()),
-        [(_, sample)] => operation(sample),
+        [sample] => operation(&sample.step),
         _ => Operation::Txn { checks: vec![], then: steps(), otherwise: vec![] },
     };
     Command { rid: None, operation }

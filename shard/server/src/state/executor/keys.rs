@@ -78,7 +78,7 @@ impl Executor<'_, '_> {
             expires_unix_ms: 0,
             time,
             kind: ChangeKind::Delete,
-            is_captured: false,
+            origin: Default::default(),
         });
     }
 
@@ -111,7 +111,7 @@ impl Executor<'_, '_> {
             expires_unix_ms,
             time,
             kind,
-            is_captured: false,
+            origin: Default::default(),
         });
     }
 }

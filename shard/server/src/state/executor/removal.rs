@@ -137,7 +137,7 @@ impl Executor<'_, '_> {
             expires_unix_ms,
             time,
             kind,
-            is_captured: false,
+            origin: Default::default(),
         });
         Done { revision, created_revision, version, expires_unix_ms, time, value: None }
     }

@@ -2,7 +2,7 @@
 
 use super::{Executor, REWRITTEN_BYTES, Tried};
 use crate::Result;
-use crate::state::{Check, CheckKind, Refusal, Step, StepDone, TxnDone};
+use crate::state::{Check, CheckKind, Origin, Refusal, Step, StepDone, TxnDone};
 
 impl Executor<'_, '_> {
     pub(super) fn transaction(
@@ -39,7 +39,7 @@ impl Executor<'_, '_> {
     }
 
     /// Runs the puts and deletes of captured samples, except those that a lock rejects.
-    pub(super) fn capture(&mut self, steps: Vec<Step>) -> Result<TxnDone> {
+    pub(super) fn capture(&mut self, steps: Vec<Step>, origin: Origin) -> Result<TxnDone> {
         let (before, first, mut results) = (self.counters.revision, self.changes.len(), Vec::new());
         for step in steps {
             let (key, changes) = (step.key().clone(), self.changes.len());
@@ -49,7 +49,7 @@ impl Executor<'_, '_> {
                 self.note_absence(key, (0, self.nothing_done(None).time));
             }
         }
-        self.changes[first..].iter_mut().for_each(|change| change.is_captured = true);
+        self.changes[first..].iter_mut().for_each(|change| change.origin = origin);
         Ok(TxnDone { results, ..self.summary(before) })
     }
 

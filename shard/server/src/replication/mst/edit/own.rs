@@ -230,6 +230,7 @@ fn deleted(operation: &Operation) -> Vec<ObjectKey> {
         Operation::Txn { then, .. }
         | Operation::Load(then)
         | Operation::Capture(then)
+        | Operation::CaptureWildcard(then)
         | Operation::Mirror { steps: then, .. } => then.iter().filter_map(of_step).collect(),
         Operation::Put { .. }
         | Operation::Increment { .. }

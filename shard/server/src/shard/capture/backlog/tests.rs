@@ -1,11 +1,14 @@
+mod model;
+
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::Value;
 
-use super::super::sample::{Arrival, fingerprint};
+use super::super::sample::{AppliedChange, Arrival, fingerprint};
 use super::*;
 use crate::cluster::capture::{Capture, CaptureSpec};
 use crate::shard::budget::Budget;
+use crate::state::Origin;
 
 const ARRIVAL: Arrival = Arrival { uptime: Duration::from_secs(1), wall: 1 };
 
@@ -19,7 +22,7 @@ fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bo
     let key = capture.stored_key("fleet/door").unwrap();
     let (mut backlog, budget) = (Backlog::default(), Budget::new(8));
     let (fingerprint, is_delete) = (fingerprint(wildcard.as_ref()), wildcard.is_none());
-    backlog.add_wildcard(Wildcard {
+    let wildcard = Wildcard {
         capture: capture.clone(),
         keys: "fleet/*".try_into().unwrap(),
         value: wildcard,
@@ -28,12 +31,15 @@ fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bo
         until: None,
         after: None,
         _reservation: Arc::new(budget.reserve(1).unwrap()),
-    });
+    };
+    backlog.add_wildcard(wildcard, is_captured);
+    let origin = if is_captured { Origin::Wildcard } else { Origin::Command };
     for text in samples {
         let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), ARRIVAL);
         backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
     }
-    let change = AppliedChange { key, fingerprint: Some(fingerprint), is_captured, is_delete, time: 2 };
+    let change =
+        AppliedChange { key, fingerprint: Some(fingerprint), origin, is_delete, time: 2, committed_by: None };
     backlog.confirm(change, ARRIVAL.uptime);
     backlog.samples.all.into_values().map(|(_, sample)| sample.value.unwrap().payload).collect()
 }
@@ -46,7 +52,7 @@ fn survives_delete(is_captured: bool) -> bool {
 #[test]
 fn the_change_of_a_wildcard_is_not_taken_for_a_later_sample_behind_others() {
     assert_eq!(held_after(Some(value("shut")), &["open", "shut", "open"], true), ["open", "shut", "open"]);
-    assert_eq!(held_after(Some(value("shut")), &["shut", "open"], true), ["open"]);
+    assert_eq!(held_after(Some(value("shut")), &["shut", "open"], true), ["shut", "open"]);
 }
 
 #[test]
@@ -70,7 +76,14 @@ fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
         });
     }
     let fingerprint = Some(fingerprint(Some(&value("shut"))));
-    let change = AppliedChange { key, fingerprint, is_captured: false, is_delete: false, time: 22 };
+    let change = AppliedChange {
+        key,
+        fingerprint,
+        origin: Origin::Command,
+        is_delete: false,
+        time: 22,
+        committed_by: None,
+    };
     for _ in 0..2 {
         assert!(backlog.confirm_entry(&change, 21, 100, ARRIVAL.uptime));
     }

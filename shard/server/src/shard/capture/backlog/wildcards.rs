@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use super::{Backlog, KeyState, Number, PAGED};
+use super::{Backlog, KeyState, Number, PAGED, URGENT};
 use crate::shard::capture::sample::HeldSample;
 use crate::shard::capture::wildcard::{Page, Wildcard};
 
 impl Backlog {
-    pub(in crate::shard::capture) fn add_wildcard(&mut self, wildcard: Wildcard) {
+    /// With `is_marked`, the changes of wildcards are known as such, and are not among the early ones.
+    pub(in crate::shard::capture) fn add_wildcard(&mut self, wildcard: Wildcard, is_marked: bool) {
         self.samples.last += 1;
         let (number, mut samples) = (self.samples.last, Vec::new());
         let busy = self.keys.iter().filter(|(_, state)| !state.held.is_empty() || !state.early.is_empty());
@@ -16,7 +17,7 @@ impl Backlog {
             match state.held.back().and_then(|newest| self.samples.get(*newest)) {
                 Some(newest) if newest.value.is_none() => {}
                 // The change that this sample made elsewhere is not among the early ones, so a page decides.
-                None if !state.early.contains(&wildcard.fingerprint) => {}
+                None if is_marked || !state.early.contains(&wildcard.fingerprint) => {}
                 _ => samples.push(wildcard.sample(key.clone())),
             }
         }
@@ -31,7 +32,10 @@ impl Backlog {
                 held.pop_back();
                 self.samples.remove(last);
             }
-            self.add(sample);
+            match self.keys.get_mut(&sample.key).filter(|_| is_marked) {
+                Some(state) => state.hold(&mut self.samples, sample.arrival.uptime.max(URGENT), sample),
+                None => self.add(sample),
+            }
         }
     }
 

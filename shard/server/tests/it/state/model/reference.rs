@@ -291,6 +291,7 @@ impl Model {
             Operation::Upkeep(_) => (self.revision, 0, 0, None),
             Operation::Load(_)
             | Operation::Capture(_)
+            | Operation::CaptureWildcard(_)
             | Operation::Mirror { .. }
             | Operation::Fail { .. }
             | Operation::Peek => {
