@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import odgm
+import pytest
 import yaml
 from nodes import DEADLINE, REPOSITORY, Node, free_port, prepare_cluster, running, until
 
@@ -38,6 +39,11 @@ CASES = {
     "OdgmRequestPanicked": ("odgm_request_panics_total", "1x180", "0x170 1x9"),
     "OdgmReplicasDiffer": ("odgm_shards_inconsistent", "0x180", "1x180"),
     "OdgmCapturedSamplesDropped": ("odgm_capture_dropped_total", "7x180", "0+1x180"),
+    "OdgmWritesRefused": ("odgm_recently_refused_writes", "3x160 stale", "_x174 3 stale"),
+    "OdgmQuotaNearlyReached": ("odgm_quota_used_ratio", "0.8x180", "0.95x180"),
+    "OdgmQueueItemsFailed": ('odgm_queue_items,state="failed"', "0x180", "1x180"),
+    "OdgmMirrorLagging": ("odgm_mirror_lag_seconds", "75x180", "0+60x180"),
+    "OdgmBackupOverdue": ("odgm_backup_timestamp_seconds", "0x180", "-200000x180"),
     "OdgmAccessProblems": ("odgm_access_problems", "0x180", "1x180"),
     "OdgmCertificateExpiring": ("odgm_certificate_expiry_timestamp_seconds", "9000000x180", "900000x180"),
 }
@@ -132,7 +138,8 @@ def small_disk(path: Path) -> Iterator[Path]:
 
 
 def test_prometheus_scrapes_three_nodes_and_alerts(tmp_path: Path) -> None:
-    nodes = prepare_cluster(tmp_path, {"name": "fleet", "replicas": 3, "capture": [{"keys": "fleet/**"}]})
+    jobs = {"name": "jobs", "partitions": 1, "limits": {"objects": 2}}
+    nodes = prepare_cluster(tmp_path, {"name": "fleet", "replicas": 3, "capture": [{"keys": "fleet/**"}]}, jobs)
     for node in nodes:
         node.config["storage"] = {"log": {"segment_bytes": "4MiB"}, "data": {"write_buffer_bytes": "16MiB"}}
     with (
@@ -156,18 +163,28 @@ def test_prometheus_scrapes_three_nodes_and_alerts(tmp_path: Path) -> None:
         for number in range(20):
             grid.collection("fleet").put(f"o{number}", "x")
         assert grid.collection("fleet").get("missing") is None
+        grid.collection("jobs").put_many({"a": "x", "b": "x"})
+        assert grid.collection("jobs").claim(ttl=3600, renew=False)
+        nodes[0].run("backup", str(tmp_path / "backup"), "jobs")
+        nodes[0].set_site(nodes[0].endpoint)
+        nodes[0].run("mirror", "jobs", "--to", "site", "--as", "copy", "--once")
         for panel in QUERIES:
             expression = panel.replace("$job", "odgm").replace("$namespace", ".*").replace("$__rate_interval", "1m")
             until(lambda: query(expression))  # noqa: B023
-        until(lambda: query("sum(odgm_collection_objects) == 20 and sum(odgm_elections_total) >= 5"))
+        until(lambda: query('sum(odgm_collection_objects{collection="fleet"}) == 20'))
+        until(lambda: query("sum(odgm_elections_total) >= 5"))
+        with pytest.raises(odgm.Error, match="limits.objects"):
+            grid.collection("jobs").put("c", "x")
+        until(lambda: query('ALERTS{alertname="OdgmWritesRefused", collection="jobs", reason="quota"}'))
 
         texts = [fetch(f"{node.url}/metrics") for node in nodes]
         for text in texts:
             subprocess.run(["promtool", "check", "metrics"], input=text.encode(), check=True)
         scraped = set(re.findall(r"^# TYPE (\w+)", "".join(texts), re.MULTILINE))
         used = metrics_in(" ".join([*QUERIES, *(rule["expr"] for rule in RULES)]))
-        # These nodes have no certificate.
-        assert used - scraped == {f"odgm_{port}certificate_expiry_timestamp_seconds" for port in ("", "http_")}
+        # These nodes have no certificate and no sync.
+        certificates = {f"odgm_{port}certificate_expiry_timestamp_seconds" for port in ("", "http_")}
+        assert used - scraped == certificates | {"odgm_sync_lag_seconds", "odgm_sync_command_lag_seconds"}
         assert used | scraped <= CATALOG and firing() == set()
 
         with contextlib.suppress(OSError), open(disk / "filler", "wb", buffering=0) as filler:

@@ -86,6 +86,36 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "Samples for {{ $labels.collection }} were dropped: {{ $labels.reason }}." }
+      - alert: OdgmWritesRefused
+        expr: >-
+          sum by (namespace, job, collection, reason) (max_over_time(odgm_recently_refused_writes{job=~".*odgm.*"}[10m])) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.collection }} refused writes: {{ $labels.reason }}." }
+      - alert: OdgmQuotaNearlyReached
+        expr: >-
+          max by (namespace, job, collection, resource) (odgm_quota_used_ratio{job=~".*odgm.*"}) > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.collection }} has used more than 90% of its quota of {{ $labels.resource }}." }
+      - alert: OdgmQueueItemsFailed
+        expr: >-
+          sum by (namespace, job, collection) (odgm_queue_items{job=~".*odgm.*", state="failed"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $value }} items of {{ $labels.collection }} are set aside." }
+      - alert: OdgmMirrorLagging
+        expr: >-
+          max by (namespace, job, collection) (odgm_mirror_lag_seconds{job=~".*odgm.*"}) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A mirror into {{ $labels.collection }} is more than 15 minutes behind." }
+      - alert: OdgmBackupOverdue
+        expr: >-
+          time() - max by (namespace, job, collection) (odgm_backup_timestamp_seconds{job=~".*odgm.*"}) > 2 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations: { summary: "The last backup of {{ $labels.collection }} is more than two days old." }
       - alert: OdgmAccessProblems
         expr: >-
           odgm_access_problems{job=~".*odgm.*"} > 0
