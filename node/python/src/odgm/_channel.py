@@ -196,7 +196,7 @@ class Channel:
         """Runs `work` in a task, or for a blocking caller in a daemon thread. `close` waits for it."""
 
         async def perform() -> None:
-            with contextlib.suppress(Closed, SystemExit), self.call():
+            with contextlib.suppress(Closed), self.call():
                 await work()
 
         if is_blocking():
@@ -274,7 +274,9 @@ _has_used_zenoh, _forked = threading.Event(), threading.Event()
 
 def closed(message: str) -> BaseException:
     """The exception that ends a call when its grid closes. At exit, it ends a daemon thread without a traceback."""
-    return SystemExit() if _exiting.is_set() and threading.current_thread().daemon else Closed(message)
+    # In a task, `SystemExit` would stop the loop while other tasks release their locks.
+    ends_thread = _exiting.is_set() and is_blocking() and threading.current_thread().daemon
+    return SystemExit() if ends_thread else Closed(message)
 
 
 def is_forked() -> bool:

@@ -99,6 +99,9 @@ class Grant:
             await self._send({"op": "delete"}, timeout)
         except (Conflict, Compacted):
             self._is_lost = True
+        finally:
+            # Until now, `close` repeats the release, because the loop of this task may stop.
+            self._target.client.channel.cleanups.discard(self.abandon)
 
     async def abandon(self) -> None:
         """Releases the lock because the grid is closing, which its holder sees as a loss."""

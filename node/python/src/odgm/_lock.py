@@ -217,7 +217,6 @@ class Lock:
         if contender is not None:
             await channel.shield(contender.leave())
         elif (grant := self._grant) is not None and not grant.is_released:
-            channel.cleanups.discard(grant.abandon)
             self._in_use.release()
             grant.end()
             await channel.shield(grant.release(timeout))

@@ -59,7 +59,7 @@ class _Monitor:
                         channel.move_to(session)
                 del channel
                 time.sleep(_TICK)
-        except (Closed, SystemExit):
+        except Closed:
             pass
         finally:
             self._end_spares()
