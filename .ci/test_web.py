@@ -232,6 +232,12 @@ def test_last_returns_the_end_of_the_retained_history(node: Node, grid: odgm.Gri
             assert (changes, end["count"], end["next"]) == (whole[-last:], len(changes), "3404")
 
 
+def test_an_invalid_request_id_is_refused(node: Node) -> None:
+    for rid in "", "x" * 65:
+        assert call(node, "PUT", "/odgm/default/*/a", Idempotency_Key=rid).status == 400
+        assert call(node, "PUT", f"/odgm/default/*/a?rid={rid}").status == 400
+
+
 def test_traffic_is_counted(node: Node, grid: odgm.Grid) -> None:
     def counts() -> dict[str, int]:
         return {name: int(count) for name, count in re.findall(r"(?m)^odgm_http_(\S+) (\d+)$", node.http("/metrics"))}

@@ -47,7 +47,12 @@ pub(super) fn describe_body(headers: &HeaderMap) -> Result<Body> {
 }
 
 pub(super) fn add_request_id(headers: &HeaderMap, parameters: &mut Parameters) -> Result<()> {
-    single(headers, &IDEMPOTENCY_KEY)?.map_or(Ok(()), |rid| add(parameters, "rid", rid.trim_matches('"')))
+    single(headers, &IDEMPOTENCY_KEY)?.map_or(Ok(()), |rid| add(parameters, "rid", rid.trim_matches('"')))?;
+    // The shard's refusal of an empty id could not be matched to its request.
+    if parameters.get("rid").is_some_and(String::is_empty) {
+        return Err(invalid("Idempotency-Key and rid must not be empty"));
+    }
+    Ok(())
 }
 
 pub(super) fn add(parameters: &mut Parameters, name: &str, value: &str) -> Result<()> {
