@@ -176,6 +176,7 @@ def test_the_dashboard_obeys_roles_and_survives_a_restart(page: Page, origin: st
 
 def test_http_and_the_command_line_read_filters_alike(node: Node, grid: odgm.Grid) -> None:
     texts = {"a": "idle", "b": "salt and pepper", "c": "x or /n = 1", "d": "OR", "e": "it's ü?a=b&c", "f": "1"}
+    texts["g"] = "idle or busy"
     grid.create_collection("words", partitions=1).put_many({key: {"s": text, "n": 1} for key, text in texts.items()})
     for text, key in {
         "/n < 2 AND /s = 'idle'": "a",
@@ -183,13 +184,14 @@ def test_http_and_the_command_line_read_filters_alike(node: Node, grid: odgm.Gri
         "/s = salt and pepper  and  /n = 1": "b",
         '/s = "x or /n = 1" and /n != 2': "c",
         "/s = OR": "d",
+        "/s = idle or busy": "g",
         "/s = it's ü?a=b&c": "e",
         "/s = '1'": "f",
     }.items():
         assert [line["object"] for line in lines(node, f"words/**?where={quote(text)}")] == [key], text
         assert [line["object"] for line in node.run("list", "words", "--where", text)] == [key], text
     for text, problem in {
-        "/s = idle or busy": "'or' is not supported",
+        "/n = 1 or 2": "'or' is not supported",
         "/n=1||/n=2": "'or' is not supported",
         "/s = idle and n = 1": "condition 2: expected a JSON pointer",
         "/n = 1 and idle": "condition 2: expected POINTER",

@@ -97,11 +97,11 @@ fn value(text: &str) -> Result<(String, &str), &'static str> {
         let (string, rest) = quoted.split_once('\'').ok_or("the closing quote is missing")?;
         return Ok((Value::from(string).to_string(), rest));
     }
-    // `salt and pepper` is one value.
-    let end = connectives(text).find(|(at, kind, rest)| {
+    // `salt and pepper` and `trick or treat` are single values.
+    let end = connectives(text).find(|(at, _, rest)| {
         let next = connectives(rest).next().map_or(*rest, |(end, ..)| &rest[..end]);
         let is_condition = next.is_empty() || next.starts_with('/') || next.contains(SIGNS);
-        *kind == Connective::Or || is_condition || is_json(&text[..*at])
+        is_condition || is_json(&text[..*at])
     });
     let (bare, rest) = text.split_at(end.map_or(text.len(), |(at, ..)| at));
     let before_sign = &bare[..bare.rfind(SIGNS).unwrap_or_default()];
@@ -127,7 +127,8 @@ fn connective(text: &str) -> Option<(Connective, &str)> {
     let (word, after) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     [(Connective::And, "&&", "and"), (Connective::Or, "||", "or")].into_iter().find_map(
         |(kind, symbol, name)| {
-            let rest = text.strip_prefix(symbol).or(word.eq_ignore_ascii_case(name).then_some(after))?;
+            let rest =
+                text.strip_prefix(symbol).or_else(|| word.eq_ignore_ascii_case(name).then_some(after))?;
             Some((kind, rest.trim_start()))
         },
     )
