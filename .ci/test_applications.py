@@ -124,14 +124,18 @@ def test_losses_are_problems_of_a_ready_cluster(nodes: list[Node], grid: odgm.Gr
     def problems() -> list[str]:
         return sorted(problem["message"] for problem in nodes[2].run("cluster", "status")["problems"])
 
+    def provoked_problems() -> list[str]:
+        # Plain puts can be lost during a change of leader.
+        overfill(session)
+        return [problem for problem in problems() if "quota" in problem]
+
     def is_charted(name: str) -> bool:
         return any(point[f"{name}_per_second"] for point in json.loads(nodes[1].http("/console/overview"))["traffic"])
 
     until(lambda: problems() == [])
-    overfill(session)
     losses = "dropped captured samples", "refused writes"
     expected = [f"collection docks {loss} in the last minute: a quota is reached" for loss in losses]
-    until(lambda: [problem for problem in problems() if "quota" in problem] == expected)
+    until(lambda: provoked_problems() == expected)
     until(lambda: all(map(is_charted, ["captured", "dropped", "refused"])))
     assert report(nodes[0], "writes", "locks") == {}, "LOCKED concerns only its caller"
     for node in nodes:
@@ -153,7 +157,7 @@ def test_refused_commands_count_until_the_collection_is_deleted(nodes: list[Node
         until(lambda: is_refused("write_rate"))
         grid.admin("collections/tight", "demote")
         until(lambda: is_refused("standby"))
-    assert "collection tight refused" in nodes[1].http("/console/overview")
+    until(lambda: "collection tight refused" in nodes[1].http("/console/overview"))
     grid.delete_collection("tight")
     until(lambda: "collection tight" not in nodes[1].http("/console/overview"))
 
@@ -165,9 +169,23 @@ def test_locks_queues_mirrors_and_backups_are_metrics(nodes: list[Node], grid: o
     until(lambda: {series: total(nodes, series) for series in expected} == expected)
     until(lambda: total(nodes, 'odgm_mirror_lag_seconds{collection="archive"}') > 0)
     started = total(nodes[:1], "process_start_time_seconds")
-    backed_up = total(nodes[:1], 'odgm_backup_timestamp_seconds{collection="orders"}')
-    assert time.time() - 86400 < started < backed_up < time.time()
+    assert time.time() - 86400 < started
+    until(lambda: started < total(nodes[:1], 'odgm_backup_timestamp_seconds{collection="orders"}') < time.time())
     assert 0 < total(nodes, "process_open_fds") < total(nodes, "process_max_fds")
+
+
+def test_a_mirror_has_no_lag_after_a_failover(nodes: list[Node], grid: odgm.Grid) -> None:
+    def lagging() -> list[str]:
+        texts = "".join(node.http("/metrics") for node in nodes)
+        return sorted(re.findall(r'odgm_mirror_lag_seconds{collection="(\w+)"', texts))
+
+    nodes[0].run("mirror", "orders", "--to", "site", "--as", "spare", "--objects", "order-12", "--once")
+    try:
+        until(lambda: lagging() == ["archive", "spare"])
+        grid.admin("collections/spare", "promote")
+        until(lambda: lagging() == ["archive"])
+    finally:
+        grid.delete_collection("spare")
 
 
 def test_a_backup_of_other_data_is_not_recorded(nodes: list[Node], grid: odgm.Grid) -> None:
@@ -194,6 +212,7 @@ def test_the_console_shows_the_application(nodes: list[Node], grid: odgm.Grid, s
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
         page, errors = browser.new_page(), []
+        page.set_default_timeout(DEADLINE * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
 
         def check_layout(name: str) -> None:
@@ -224,6 +243,8 @@ def test_the_console_shows_the_application(nodes: list[Node], grid: odgm.Grid, s
         check_layout("applications")
         page.get_by_title("List all failed items").click()
         expect(page.locator("tbody tr")).to_have_text([re.compile("order-7/claim.failed")])
+        # Only the newest slow requests are shown, and on a busy machine reads are slow too.
+        grid.collection("fleet").put("recent", "1")
         page.get_by_role("link", name="Activity").click()
         expect(page.get_by_role("table", name="Slow requests")).to_contain_text("write")
         check_layout("activity")

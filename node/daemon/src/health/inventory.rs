@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_server::replication::{MaintainedBy, Role};
 use odgm_shard_server::state::census::Census;
@@ -59,10 +60,11 @@ impl InventoryCache {
             let reading = tokio::task::spawn_blocking(move || {
                 let (_turn, began) = (turn, Instant::now());
                 let mut inventory = read(&replicas);
-                // The record of a mirror outlives its collection.
+                // The record of a mirror outlives its collection, and the promotion that ends the mirror.
                 inventory.mirrors.retain(|mirror| {
-                    CollectionName::parse(&mirror.collection)
-                        .is_ok_and(|name| records.collections.contains_key(&name))
+                    let name = CollectionName::parse(&mirror.collection).ok();
+                    name.and_then(|name| records.collections.get(&name))
+                        .is_some_and(|it| mirror.is_sync || it.record.role() != CollectionRole::Promoted)
                 });
                 let reused_for = (began.elapsed() * REUSE_FACTOR).clamp(REUSE.0, REUSE.1);
                 *cache.last.lock().unpoisoned() = Some(Reading {
