@@ -53,6 +53,7 @@ def page(browser: Browser) -> Iterator[Page]:
     """A page on which no script fails and no dialog opens."""
     with browser.new_context() as context:
         page, errors = context.new_page(), []
+        page.set_default_timeout(DEADLINE * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("dialog", lambda dialog: errors.append(dialog.message))
         page.on("console", lambda line: errors.extend(re.findall(".*(?:Security Policy|Trusted).*", line.text)))
@@ -223,6 +224,24 @@ def test_an_entry_is_edited_while_its_object_changes_before_every_write(
     after = stored(grid, "busy/config")
     assert (after.encoding, after.attachment) == (before.encoding, attachment)
     page.unroute_all(behavior="wait")
+
+
+def test_relatives_of_json_are_edited_as_text(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    for key, encoding, text in ("json5", "text/json5", "{a: 1}"), ("lines", "application/x-ndjson", "1\n2"):
+        grid.collection("default").put(key, b"0", encoding=encoding)
+        page.goto(f"{nodes[0].url}/#/object?collection=default&key={key}")
+        expect(page.locator("pre")).to_have_text("0")
+        page.get_by_role("button", name="Edit").click()
+        save(page, text)
+        expect(page.locator("pre")).to_have_text(text)
+        assert stored(grid, key).encoding == encoding
+
+
+def test_json_with_many_tokens_is_shown_as_it_is_stored(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    cells = json.dumps([0] * 15_000)
+    grid.collection("default").put("cells", cells)
+    page.goto(f"{nodes[0].url}/#/object?collection=default&key=cells")
+    assert page.get_by_label("Value").evaluate("(shown, text) => shown.innerHTML === text", cells)
 
 
 def test_an_unseen_entry_is_deleted_only_on_request(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:

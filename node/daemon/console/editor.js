@@ -5,6 +5,9 @@ import { isJson } from "./format.js";
 import { Conflict, overwrite, write } from "./stored.js";
 import { asText } from "./value.js";
 
+/** Excludes relatives such as `text/json5` and `application/x-ndjson`, which are not one JSON document. */
+const JSON_ENCODING = /^([^;]*[/+])?json\s*(;|$)/i;
+
 /**
  * @typedef {import("./app.js").Context} Context
  * @typedef {import("./stored.js").Stored} Stored
@@ -61,7 +64,7 @@ export function editor(context, key, stored) {
     actions: [h("button", { class: "primary" }, "Save"), cancel(context, key)],
     anyway: "Overwrite",
     entered() {
-      if (encoding.value.includes("json") && !isJson(text.value)) throw new Error("The value is not valid JSON.");
+      if (JSON_ENCODING.test(encoding.value) && !isJson(text.value)) throw new Error("The value is not valid JSON.");
       return [name.value, { text: text.value, encoding: encoding.value, ttl: ttl.value.trim() }];
     },
     onDone: (key) => go("object", { collection: context.collection, key }),

@@ -6,6 +6,8 @@ import { bytes, isJson, jsonTokens } from "./format.js";
 import { isWhole, pathOf } from "./stored.js";
 
 const SHOWN_BYTES = 1024;
+/** JSON with more tokens is shown as it is stored, because its layout would block the page for seconds. */
+const MAX_TOKENS = 20_000;
 /** A small file can describe an image that fills the memory of the browser. */
 const MAX_PIXELS = 40e6;
 /** The raster formats, by their first bytes in hexadecimal. The stored encoding is not trusted, and SVG stays text. */
@@ -33,8 +35,10 @@ export function asText(stored, label) {
 function formatted({ content, text }) {
   if (text === null) return hex(content, SHOWN_BYTES).join(" ");
   if (!isJson(text)) return text;
+  const tokens = jsonTokens(text);
+  if (tokens.length > MAX_TOKENS) return text;
   const shown = h("span");
-  for (const [kind, token] of jsonTokens(text)) shown.append(kind ? h("span", { class: kind }, token) : token);
+  for (const [kind, token] of tokens) shown.append(kind ? h("span", { class: kind }, token) : token);
   return shown;
 }
 
