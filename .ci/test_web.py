@@ -66,6 +66,7 @@ def browser() -> Iterator[Browser]:
 def page(browser: Browser, origin: str) -> Iterator[Page]:
     with browser.new_context() as context:
         page, errors = context.new_page(), []
+        page.set_default_timeout(DEADLINE * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.goto(f"{origin}/dashboard.html")
         yield page

@@ -25,6 +25,8 @@ VIEWS = {
     "overview": ("", "Round trip"),
     "partitions": ("partitions", "List all partitions"),
     "collections": ("collections", "Captured keys"),
+    "applications": ("applications", "Last backups"),
+    "activity": ("activity", "Slow requests"),
     "objects": ("browse?collection=robots", "The first 50 keys"),
     "objects, filtered": ("browse?collection=robots&where=/battery<10", "The first 50 keys"),
     "object": ("object?collection=robots&key=robot7", "Encoding"),
