@@ -11,7 +11,6 @@ accepted() { # name, then values
     shift
     helm lint --strict --quiet helm "$@"
     helm template grid helm --namespace grid "$@" >"$file"
-    kubernetes-validate --strict --quiet --no-warn "$file"
     echo "accepted: ${*:-the defaults}"
 }
 
@@ -65,7 +64,6 @@ refused --set service.type=Internet
 
 for name in 123 true; do
     helm template "$name" helm >"$rendered/$name.yaml"
-    kubernetes-validate --strict --quiet --no-warn "$rendered/$name.yaml"
 done
 echo "accepted: releases named 123 and true"
 accepted numbers --set access.enabled=true,serviceMonitor.enabled=true --set-string 'access.users.a={reader},access.passwords=1,access.tls.secret=2' \
@@ -125,6 +123,15 @@ grep -cE 'name: (client|cluster), containerPort: .*protocol: TCP' "$rendered/def
 accepted manual --set config.cluster.upgrade=manual
 [[ $(grep -c 'ODGM_UPGRADE, value: "manual"' "$rendered/manual.yaml") == 2 && $(<"$rendered/manual.yaml") != *"upgrade: manual"* ]]
 echo "rendered: ports and settings that earlier charts and images accept"
+
+# Validation is slow, and most objects are the same in many releases.
+python3 - "$rendered"/*.yaml >"$rendered/objects.yml" <<'PY'
+import pathlib, sys
+texts = ("\n" + pathlib.Path(name).read_text() for name in sys.argv[1:])
+print(*sorted({one.strip() for text in texts for one in text.split("\n---\n")} - {""}), sep="\n---\n")
+PY
+kubernetes-validate --strict --quiet --no-warn "$rendered/objects.yml"
+echo "valid: the objects of all accepted releases"
 
 # A missing Secret that pods would wait for aborts the upgrade.
 says() { # the expected error, then a command that must fail with it
