@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::wait::PAUSE;
+use crate::wait::pause;
 use crate::{DEADLINE, odgm_with, program, stderr, stdout, within};
 
 /// Timeout of an HTTP request. A frozen node never responds.
@@ -168,7 +168,7 @@ impl Node {
                 self.fetch("/readyz?verbose"),
                 self.last_log()
             );
-            std::thread::park_timeout(PAUSE);
+            std::thread::park_timeout(pause(start));
         }
     }
 
