@@ -16,6 +16,9 @@ use odgm_shard_sim::linearize::{Verdict, check};
 use odgm_shard_sim::{Kind, Plan, Report, Totals, Workload, coordination, run};
 use odgm_storage::unpoisoned::Unpoisoned;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs simulated clusters from seeds.
 #[derive(Debug, Parser)]
 #[command(name = "odgm-sim")]

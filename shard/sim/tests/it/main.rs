@@ -6,3 +6,6 @@ mod observations;
 mod planted;
 mod regressions;
 mod seeds;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -102,7 +102,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 197, "time to live");
+    finds(Bug::StandingLogTime, 213, "time to live");
 }
 
 #[test]

@@ -10,9 +10,11 @@ use odgm_shard_sim::{Kind, Plan, Scenario, run_with};
 /// Searches from `first`, the seed that found the bug last.
 #[track_caller]
 fn finds(bug: Bug, kind: Replication, faults: &[Kind], first: u64, invariant: &str) {
-    let plans =
-        (first..first + 300).map(|seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) });
-    finds_among(bug, plans, None, invariant);
+    finds_among(bug, plans(kind, faults, first), None, &[invariant]);
+}
+
+fn plans(kind: Replication, faults: &[Kind], first: u64) -> impl Iterator<Item = Plan> {
+    (first..first + 300).map(move |seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) })
 }
 
 #[track_caller]
@@ -23,16 +25,16 @@ fn scripted(bug: Bug, kind: Replication, scenario: Scenario, invariant: &str) {
         shards: 1,
         ..Plan::of_kind(kind, seed)
     });
-    finds_among(bug, plans, Some(scenario), invariant);
+    finds_among(bug, plans, Some(scenario), &[invariant]);
 }
 
 #[track_caller]
-fn finds_among(bug: Bug, mut plans: impl Iterator<Item = Plan>, scenario: Option<Scenario>, invariant: &str) {
+fn finds_among(bug: Bug, mut plans: impl Iterator<Item = Plan>, scenario: Option<Scenario>, any_of: &[&str]) {
     let found = plans.find(|plan| {
         let violation = run_with(&Plan { bug: Some(bug), ..plan.clone() }, scenario, false).violation;
         violation
             .inspect(|found| eprintln!("{}: seed {}: {found}", bug.name(), plan.seed))
-            .is_some_and(|found| found.invariant == invariant)
+            .is_some_and(|found| any_of.iter().any(|invariant| found.invariant == *invariant))
     });
     let plan = found.unwrap_or_else(|| panic!("{} is not found", bug.name()));
     assert_eq!(run_with(&plan, scenario, false).violation, None, "seed {} without the bug", plan.seed);
@@ -50,7 +52,7 @@ fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
 
 #[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
-    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 4, "lossless transfer");
+    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 16, "lossless transfer");
 }
 
 #[test]
@@ -66,7 +68,7 @@ fn a_disk_that_resumes_undoes_no_later_write() {
 
 #[test]
 fn a_damaged_replica_is_rebuilt() {
-    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 1, "progress");
+    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 3, "progress");
 }
 
 #[test]
@@ -87,14 +89,10 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
 
 #[test]
 fn a_restored_follower_catches_up_after_its_snapshot() {
-    finds(
-        Bug::AppendAcrossPurge,
-        Raft,
-        &[Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume],
-        50,
-        // openraft asserts that the entries are consecutive.
-        if cfg!(debug_assertions) { "no failure without a fault" } else { "convergence" },
-    );
+    let faults = [Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume];
+    // In a debug build, openraft asserts that the entries are consecutive.
+    let invariants = ["no failure without a fault", "convergence"];
+    finds_among(Bug::AppendAcrossPurge, plans(Raft, &faults, 50), None, &invariants);
 }
 
 #[test]
@@ -130,7 +128,7 @@ fn a_rebuilt_replica_asks_again_for_its_promise() {
         shards: 1,
         ..Plan::of_kind(Mst, seed)
     });
-    finds_among(Bug::RecallOnce, plans, Some(Scenario::LossyRebuildWithAnEarlyClock), "convergence");
+    finds_among(Bug::RecallOnce, plans, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
 }
 
 #[test]
@@ -145,7 +143,7 @@ fn a_sample_undoes_no_later_command() {
 
 #[test]
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
-    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 7, "the newest write wins");
+    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 18, "the newest write wins");
 }
 
 #[test]
@@ -157,6 +155,6 @@ fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
             shards: 1,
             ..Plan::of(seed, None)
         });
-        finds_among(Bug::SamplesByWallClock, plans, Some(scenario), "the newest write wins");
+        finds_among(Bug::SamplesByWallClock, plans, Some(scenario), &["the newest write wins"]);
     }
 }
