@@ -43,10 +43,11 @@ cargo add --quiet --manifest-path packages/odgm-libraries/Cargo.toml --path clon
 cp clone/Cargo.lock packages
 cargo check --quiet --workspace --manifest-path packages/Cargo.toml "${settings[@]}"
 
-# With this setting, the project reuses libraries of the other builds.
-export CARGO_PROFILE_DEV_DEBUG=false
 cargo new --quiet first
 cd first
+# With these settings, the project reuses libraries of the other builds.
+export CARGO_PROFILE_DEV_DEBUG=false
+grep -e '^\[profile.dev.package\]' -e '^"\*" =' ../clone/Cargo.toml >>Cargo.toml
 cargo add --quiet odgm --git "file://$root" --no-default-features
 cargo add --quiet tokio --features full
 awk '/^### With the client of odgm/ {here = 1} here && /^```$/ && code {exit} code {print} here && /^```rust/ {code = 1}' \

@@ -112,7 +112,7 @@ pub fn resume(store: &dyn ApplicationDataStorage) -> Result<()> {
 }
 
 fn define(rows: &mut WriteBatch, definition: &Definition) {
-    debug_assert_eq!(definition_key(&definition.name)[0], DEFINITION_PREFIX);
+    assert_eq!(definition_key(&definition.name)[0], DEFINITION_PREFIX);
     rows.put(Keyspace::Index, definition_key(&definition.name), encode(definition));
 }
 

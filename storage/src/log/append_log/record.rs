@@ -75,7 +75,7 @@ pub(super) fn seal(bytes: &mut [u8], tie: u64) -> (u64, usize) {
 impl<'a> Record<'a> {
     /// Encodes the record without the checksum, which [`seal`] adds.
     pub(super) fn encode(&self, slot: usize, into: &mut Vec<u8>) {
-        debug_assert!(slot < SLOTS && self.detail < 16);
+        assert!(slot < SLOTS && self.detail < 16);
         let len = u32::try_from(self.payload.len()).expect("a record fits into a segment");
         let kind = u32::from(self.kind as u8 | self.detail << 4);
         // Write whole words: data assembled from small pieces is slow to copy.
