@@ -14,8 +14,10 @@ impl Backlog {
         let (number, mut samples) = (self.samples.last, Vec::new());
         let busy = self.keys.iter().filter(|(_, state)| !state.held.is_empty() || !state.early.is_empty());
         for (key, state) in busy.filter(|(key, _)| wildcard.matches(key)) {
-            match state.held.back().and_then(|newest| self.samples.get(*newest)) {
-                Some(newest) if newest.value.is_none() => {}
+            match state.held.back().and_then(|newest| self.samples.all.get(newest)) {
+                Some((_, newest)) if newest.value.is_none() => {}
+                // The key of a page may still await the pages of earlier wildcards, which this one must not overtake.
+                Some((due, _)) if *due == PAGED && wildcard.until.is_none() => {}
                 // The change that this sample made elsewhere is not among the early ones, so a page decides.
                 None if is_marked || !state.early.contains(&wildcard.fingerprint) => {}
                 _ => samples.push(wildcard.sample(key.clone())),

@@ -28,6 +28,21 @@ struct Model {
 }
 
 impl Model {
+    fn new(capture: &Arc<Capture>, skew: i64) -> Self {
+        Model {
+            capture: capture.clone(),
+            key: capture.stored_key("fleet/door").unwrap(),
+            budget: Budget::new(1 << 10),
+            backlogs: Default::default(),
+            samples: VecDeque::new(),
+            changes: VecDeque::new(),
+            applied: 0,
+            skew,
+            time: START,
+            stored: (None, 0),
+        }
+    }
+
     fn tick(&mut self) -> Duration {
         self.time += 1;
         Duration::from_micros(self.time)
@@ -67,13 +82,17 @@ impl Model {
         self.stored = (value, self.time);
     }
 
-    /// Runs one round of a serving replica, and returns whether it holds more.
-    fn write(&mut self, replica: usize) -> bool {
-        let now = self.tick();
+    fn read_page(&mut self, replica: usize) {
         if self.backlogs[replica].next_wildcard(Duration::MAX).is_some() {
             let keys = self.stored.0.iter().map(|_| (self.key.clone(), self.stored.1)).collect();
             self.backlogs[replica].add_page(Page { keys, next: None });
         }
+    }
+
+    /// Runs one round of a serving replica, and returns whether it holds more.
+    fn write(&mut self, replica: usize) -> bool {
+        let now = self.tick();
+        self.read_page(replica);
         for Taken { number, step, is_expanded } in
             self.backlogs[replica].take_due(Duration::MAX, now, |_| true)
         {
@@ -104,27 +123,25 @@ fn run(seed: u64, capture: &Arc<Capture>) -> Result<(), String> {
         state = xxhash_rust::xxh3::xxh3_64(&state.to_le_bytes());
         (state % bound) as usize
     };
-    let mut model = Model {
-        capture: capture.clone(),
-        key: capture.stored_key("fleet/door").unwrap(),
-        budget: Budget::new(1 << 10),
-        backlogs: Default::default(),
-        samples: VecDeque::new(),
-        changes: VecDeque::new(),
-        applied: 0,
-        skew: [0, -3, 3, -10_000, 10_000][below(5)],
-        time: START,
-        stored: (None, 0),
-    };
+    let mut model = Model::new(capture, [0, -3, 3, -10_000, 10_000][below(5)]);
     let (mut expected, mut schedule) = (None, Vec::new());
     // The leader fails at any point of the second phase.
-    for (actions, steps) in [(7, below(40)), (5, below(8))] {
+    for (actions, steps) in [(8, below(40)), (6, below(8))] {
         for _ in 0..steps {
-            let names =
-                ["write", "deliver sample", "deliver change", "sample", "sample", "wildcard", "command"];
+            let names = [
+                "page",
+                "write",
+                "deliver sample",
+                "deliver change",
+                "sample",
+                "sample",
+                "wildcard",
+                "command",
+            ];
             let (action, text) = (names[below(actions)], [None, Some("open"), Some("shut")][below(3)]);
             schedule.push((action, text));
             match action {
+                "page" => model.read_page(LEADER),
                 "write" => _ = model.write(LEADER),
                 "deliver sample" => _ = model.deliver_sample(),
                 "deliver change" => _ = model.deliver_change(),
@@ -146,7 +163,7 @@ fn run(seed: u64, capture: &Arc<Capture>) -> Result<(), String> {
             }
         }
         schedule.push(("end of phase", None));
-        while actions == 7 && model.write(LEADER) {}
+        while actions == 8 && model.write(LEADER) {}
         while model.deliver_sample() | model.deliver_change() {}
     }
     while model.write(SUCCESSOR) {}
@@ -165,4 +182,30 @@ fn the_last_write_wins_after_a_change_of_leader_with_any_clock() {
         wrong.len(),
         wrong.iter().min_by_key(|it| it.len())
     );
+}
+
+#[test]
+fn the_last_write_wins_on_a_leader_in_every_short_schedule() {
+    const STEPS: u32 = 6;
+    let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
+    let actions = ["page", "write", "put", "delete", "put all", "delete all"];
+    for number in 0..actions.len().pow(STEPS) {
+        let schedule =
+            Vec::from_iter((0..STEPS).map(|at| actions[number / actions.len().pow(at) % actions.len()]));
+        let (mut model, mut expected) = (Model::new(&capture, 0), Some("first"));
+        model.commit(expected.map(value), Origin::Command);
+        for (action, text) in schedule.iter().zip(["a", "b", "c", "d", "e", "f"]) {
+            let (text, is_wildcard) = (action.starts_with("put").then_some(text), action.ends_with("all"));
+            match *action {
+                "page" => model.read_page(LEADER),
+                "write" => _ = model.write(LEADER),
+                _ => {
+                    expected = if is_wildcard { expected.and(text) } else { text };
+                    model.receive(LEADER, (text.map(value), is_wildcard));
+                }
+            }
+        }
+        while model.write(LEADER) {}
+        assert_eq!(model.stored.0, expected.map(value), "{schedule:?}");
+    }
 }
