@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use odgm_shard_client::GridClient;
+use odgm_shard_protocol::protocol::Code;
 use serde_json::{Value, json};
 
 use super::health;
@@ -20,8 +21,12 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut nodes: Vec<Value> = health::ask_all(client, "op=slow").await;
     if nodes.is_empty() {
-        // Reports a missing permission or an outage.
-        client.admin("health", None, &[], None).await?;
+        // Reports a missing permission or an outage. Version 0.1.0 does not know this key.
+        if let Err(error) = client.admin("health", None, &[], None).await
+            && error.code() != Some(Code::InvalidKey)
+        {
+            return Err(error.into());
+        }
         return Err(Failure::Refused(
             "the nodes run an earlier version, which keeps no slow requests".into(),
         ));
