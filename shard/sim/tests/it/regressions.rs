@@ -34,7 +34,7 @@ fn finds_among(bug: Bug, mut plans: impl Iterator<Item = Plan>, scenario: Option
         let violation = run_with(&Plan { bug: Some(bug), ..plan.clone() }, scenario, false).violation;
         violation
             .inspect(|found| eprintln!("{}: seed {}: {found}", bug.name(), plan.seed))
-            .is_some_and(|found| any_of.iter().any(|invariant| found.invariant == *invariant))
+            .is_some_and(|found| any_of.contains(&found.invariant))
     });
     let plan = found.unwrap_or_else(|| panic!("{} is not found", bug.name()));
     assert_eq!(run_with(&plan, scenario, false).violation, None, "seed {} without the bug", plan.seed);
