@@ -264,6 +264,26 @@ def test_ids_are_ordered_by_their_bytes(page: Page, nodes: list[Node], grid: odg
     expect(page.locator("tbody a")).to_have_text(keys)
 
 
+def test_only_the_partitions_of_a_page_are_read(page: Page, tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    node.config["http"]["data"] = True
+    with running([node]), odgm.connect(node.endpoint, timeout=DEADLINE) as grid:
+        wide = grid.create_collection("wide", partitions=83)
+        wide.put_many({f"k{number:03}": {"n": number} for number in range(170)})
+        requests: list[str] = []
+        page.on("request", lambda request: requests.append(request.url))
+        page.goto(f"{node.url}/#/browse?collection=wide")
+        expect(page.get_by_text("The first 50 keys of 170")).to_be_visible()
+        assert len({url.split("/")[5] for url in requests if "preview=" in url}) == 51
+        wide.put_many({f"a{number}": "before the shown keys" for number in range(100)})
+        for count in (100, 150, 170):
+            page.get_by_role("button", name="Show more").click()
+            expect(page.locator("tbody a")).to_have_text([f"k{number:03}" for number in range(count)])
+        assert [json.loads(text)["n"] for text in page.locator("tbody code").all_inner_texts()] == [*range(170)]
+        page.goto(f"{node.url}/#/browse?collection=wide&where=/n>167")
+        expect(page.locator("tbody a")).to_have_text(["k168", "k169"])
+
+
 def test_only_what_is_shown_is_transferred(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
     grid.collection("default").put("large", b"\xff" * 1_000_000)
     for number in range(150):

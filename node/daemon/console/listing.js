@@ -23,7 +23,7 @@ function read({ session, collection, signal }, { pattern, where, captured }, par
 /** @type {(context: Context, search: Search, partition: number | "*", parameters: object) => Promise<Run[]>} */
 async function readRuns(context, search, partition, parameters) {
   const [runs, keys] = [[], []];
-  for (const record of await read(context, search, partition, { ...parameters, end: 1, preview: PREVIEW_BYTES })) {
+  for (const record of await read(context, search, partition, { end: 1, preview: PREVIEW_BYTES, ...parameters })) {
     if (record.code) runs.push({ keys: keys.splice(0), end: record });
     else keys.push({ ...record, order: sortable(record.object) });
   }
@@ -36,23 +36,41 @@ async function readRuns(context, search, partition, parameters) {
  */
 const sortable = (id) => String.fromCharCode(...new TextEncoder().encode(id));
 
+/** @type {(a: Run, b: Run) => number} */
+const byFirstId = (a, b) => (a.keys[0].order < b.keys[0].order ? -1 : 1);
+
 /**
  * Yields the matching keys, and requests them only as they are needed.
  * @type {(context: Context, search: Search) => AsyncGenerator<any>}
  */
 export async function* ordered(context, search) {
-  let runs = await readRuns(context, search, "*", { limit: Math.min(Math.ceil((2 * PAGE) / search.partitions), PAGE) + 1 });
+  const limit = Math.min(Math.ceil((2 * PAGE) / search.partitions), PAGE) + 1;
+  // Most of many partitions have no key on a page. Their first ids tell which ones to read.
+  const hasMany = search.partitions > PAGE;
+  const first = await readRuns(context, search, "*", hasMany ? { limit: 1, keys: 1, preview: undefined } : { limit });
+  const unread = hasMany ? first.filter(({ keys }) => keys.length).sort(byFirstId) : [];
+  /** @type {(run: Run, parameters: object) => Promise<Run>} */
+  const readPage = async ({ end }, parameters) => {
+    const [page] = await readRuns(context, search, end.partition, parameters);
+    if (page.end.partitions !== end.partitions) throw new Error("The collection was repartitioned. Search again.");
+    return page;
+  };
+  let [runs, position] = [hasMany ? [] : first, ""];
   for (;;) {
     for (const run of runs) {
-      while (!run.keys.length && run.end.next) {
-        const [next] = await readRuns(context, search, run.end.partition, { limit: PAGE, cursor: run.end.next });
-        if (next.end.partitions !== run.end.partitions) throw new Error("The collection was repartitioned. Search again.");
-        Object.assign(run, next);
-      }
+      while (!run.keys.length && run.end.next) Object.assign(run, await readPage(run, { limit: PAGE, cursor: run.end.next }));
     }
-    runs = runs.filter(({ keys }) => keys.length);
+    runs = runs.filter(({ keys }) => keys.length).sort(byFirstId);
+    if (unread.length && (!runs.length || byFirstId(unread[0], runs[0]) < 0)) {
+      runs.push(...(await Promise.all(unread.splice(0, PAGE + 1).map((run) => readPage(run, { limit })))));
+      continue;
+    }
     if (!runs.length) return;
-    yield runs.reduce((least, run) => (run.keys[0].order < least.keys[0].order ? run : least)).keys.shift();
+    const key = runs[0].keys.shift();
+    // Such a key was created after the list had begun.
+    if (key.order < position) continue;
+    position = key.order;
+    yield key;
   }
 }
 

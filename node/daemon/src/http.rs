@@ -23,6 +23,7 @@ mod preview;
 mod seats;
 mod single;
 mod site;
+mod sweep;
 mod target;
 mod tls;
 mod token;

@@ -1,5 +1,7 @@
 //! Collects the replies to a list or a replay, and retries the request until its page is complete.
 
+use std::collections::HashMap;
+
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::parameters::hex_16;
 use odgm_shard_protocol::protocol::refusal::former_partition;
@@ -12,7 +14,7 @@ use super::endpoints::Exchange;
 use super::permissions::Action;
 use super::retry::Retry;
 use super::watch::unpack;
-use super::{ClientError, Event, Found, GridClient, Result, wire};
+use super::{ClientError, Event, Found, GridClient, Listed, Result, wire};
 
 /// The outcome of one request for a page.
 #[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
@@ -74,6 +76,39 @@ impl GridClient {
             };
             retry.after(refusal).await?;
         }
+    }
+
+    /// Returns the complete pages among the replies to a list of all partitions.
+    pub(super) async fn collect_partitions(
+        &self,
+        partitions: u32,
+        call: Call,
+    ) -> Result<HashMap<Partition, (Vec<Listed>, End)>> {
+        let count_only = call.parameters.split(';').any(|parameter| parameter == "count=1");
+        let mut replies = Exchange::start(&self.session, self.moving.as_deref(), call).await?;
+        let (mut open, mut complete, mut bytes) = (HashMap::<_, Vec<_>>::new(), HashMap::new(), 0);
+        while complete.len() < partitions as usize
+            && bytes <= self.buffer_bytes
+            && let Some(reply) = replies.next().await
+        {
+            match decode(reply) {
+                Answer::Sample(sample) => {
+                    bytes += sample.size();
+                    let (partition, key) = wire::key(&self.options.keys, Plane::Data, &sample)?;
+                    let found = Found::read(sample)?;
+                    open.entry((partition, Some(found.incarnation))).or_default().push(Listed { key, found });
+                }
+                Answer::End(end) => {
+                    let partition = Partition(end.partition);
+                    let keys = open.remove(&(partition, hex_16(&end.incarnation))).unwrap_or_default();
+                    if end.partitions == partitions && (count_only || end.count == keys.len() as u64) {
+                        complete.insert(partition, (keys, end));
+                    }
+                }
+                Answer::Refused(_) | Answer::Foreign(_) => {}
+            }
+        }
+        Ok(complete)
     }
 
     async fn collect(&self, plane: Plane, call: Call) -> Result<Collected> {

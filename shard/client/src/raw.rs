@@ -1,17 +1,18 @@
 //! Requests whose parameters are given as text, for a gateway that translates another protocol. The nodes parse
 //! the parameters, and the retry rules are those of the other requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
-use odgm_shard_protocol::protocol::End;
 use odgm_shard_protocol::protocol::parameters::{self, MAX_TIMEOUT};
 use odgm_shard_protocol::protocol::request::Body;
+use odgm_shard_protocol::protocol::{End, PartitionChunk, Plane};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
 
 use super::ask::{Question, Repeats};
+use super::error::invalid;
 use super::page::{Pages, Selected};
 use super::{Consistency, Event, GridClient, Listed, Result, wire};
 
@@ -65,6 +66,28 @@ impl GridClient {
             find: None,
         };
         Pages::new(self.extended(parameters), selected).request(partition, None, &borrowed(parameters)).await
+    }
+
+    /// Like [`GridClient::list_raw`] for all partitions, with one query that is not retried. Returns the pages that
+    /// were complete within `timeout`. All partitions reply at once, so the pages should be small.
+    ///
+    /// # Errors
+    /// If the pattern is invalid, the query cannot be sent, or a reply is malformed.
+    pub async fn sweep_raw(
+        &self,
+        (collection, partitions): (&CollectionName, u32),
+        pattern: &str,
+        parameters: &BTreeMap<String, String>,
+        timeout: Duration,
+    ) -> Result<HashMap<Partition, (Vec<Listed>, End)>> {
+        let separator = self.known_partitioner(collection).to_string();
+        let (mut given, timeout_text) = (borrowed(parameters), parameters::duration_text(timeout));
+        given.retain(|(name, _)| *name != "timeout");
+        given.extend([("end", "1"), ("timeout", timeout_text.as_str())]);
+        given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
+        let key = self.options.keys.matching(Plane::Data, collection, PartitionChunk::Any, pattern);
+        let call = Call { many: true, timeout, ..self.call(key.map_err(invalid)?, &given) };
+        self.collect_partitions(partitions, call).await
     }
 
     /// Requests one page of a replay from a partition. The parameters must not include `end` or `pack`.

@@ -281,6 +281,27 @@ async fn bulk_load_into_many_silent_partitions_sends_few_requests_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sweep_omits_incomplete_pages_and_those_of_another_layout() {
+    let grid = grid(&[Step::Silent], Duration::from_secs(30));
+    let _served = [(0, 4, 0), (1, 4, 1), (2, 8, 0)].map(|(partition, partitions, count)| {
+        let end = serde_json::json!({
+            "code": "END", "collection": "users", "partition": partition, "partitions": partitions,
+            "incarnation": "", "revision": 7, "count": count,
+        });
+        let reply = ErrorReply { payload: end.to_string().into(), encoding: "application/json".into() };
+        let key = KeyExpr::try_from(format!("odgm/users/{partition}/**")).unwrap();
+        grid.server.serve(&key, false, Arc::new(move |query: Query| query.respond(Err(reply.clone()))))
+    });
+    let users = CollectionName::parse("users").unwrap();
+    for (flag, complete) in [("keys", [true, false, false, false]), ("count", [true, true, false, false])] {
+        let parameters = [(flag.to_owned(), "1".to_owned())].into();
+        let pages =
+            grid.client.sweep_raw((&users, 4), "*", &parameters, Duration::from_secs(30)).await.unwrap();
+        assert_eq!([0, 1, 2, 3].map(|number| pages.contains_key(&Partition(number))), complete);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_version_0_1_is_copied_by_plain_lists_and_named_in_refusals() {
     let grid = grid(&[Step::Silent], Duration::from_secs(30));
     let revisions = Mutex::new([7, 7, 8, 8].into_iter());

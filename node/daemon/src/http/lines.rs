@@ -7,7 +7,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use odgm_shard_client::Reserved;
+use odgm_shard_client::{Listed, Reserved};
 use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
@@ -23,6 +23,7 @@ use super::newest::Newest;
 use super::preview::{self, Preview};
 use super::seats::{Occupied, busy};
 use super::site::Site;
+use super::sweep::Sweep;
 use super::target::{Objects, Parameters};
 use crate::json;
 
@@ -47,6 +48,7 @@ struct Lines {
     counts_names: bool,
     preview: Option<Preview>,
     newest: Option<Newest>,
+    sweep: Option<Sweep>,
     /// The progress in the first remaining partition, after its first page.
     progress: Option<Progress>,
 }
@@ -100,6 +102,10 @@ pub(super) async fn stream(
     // The node refuses an invalid limit.
     let limit =
         parameters.get("limit").map_or(Some(u64::MAX), |limit| limit.parse().ok()).filter(|_| !is_one_page);
+    let sweep = match objects.plane != Plane::Event && partitions == (0..layout) {
+        true => Sweep::run(&site, &objects, layout, &parameters).await,
+        false => None,
+    };
     let mut lines = Lines {
         site,
         objects,
@@ -111,6 +117,7 @@ pub(super) async fn stream(
         counts_names,
         preview,
         newest,
+        sweep,
         progress: None,
     };
     // The first page decides the status. A later refusal is the last line.
@@ -173,9 +180,11 @@ impl Lines {
         if let Some(earlier) = &earlier {
             parameters.insert(if is_replay { "from" } else { "cursor" }.into(), earlier.next.clone());
         }
-        let (mut lines, mut end) = match self.newest {
-            Some(newest) => newest.read(|from| self.fetch_from(parameters.clone(), from)).await?,
-            None => self.fetch(&parameters).await?,
+        let swept = self.sweep.as_mut().and_then(|sweep| sweep.take(Partition(self.partitions.start)));
+        let (mut lines, mut end) = match (swept, self.newest) {
+            (Some((keys, end)), _) => (self.key_lines(keys), end),
+            (None, Some(newest)) => newest.read(|from| self.fetch_from(parameters.clone(), from)).await?,
+            (None, None) => self.fetch(&parameters).await?,
         };
         if end.partitions != self.layout {
             return Err(former_partition(end.partitions).into());
@@ -221,8 +230,14 @@ impl Lines {
             return Ok((selected.map(line).collect(), end));
         }
         let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
+        Ok((self.key_lines(keys), end))
+    }
+
+    fn key_lines(&self, keys: Vec<Listed>) -> Vec<Value> {
+        let Objects { collection, captured, .. } = &self.objects;
+        let (partition, parameters) = (Partition(self.partitions.start), &self.parameters);
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
-        let line = |mut listed: odgm_shard_client::Listed| {
+        let line = |mut listed: Listed| {
             let cut = self.preview.map(|preview| preview.cut(&mut listed.found.value));
             let mut shown =
                 json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values);
@@ -233,6 +248,6 @@ impl Lines {
             }
             captured.named(&listed.key, preview::insert(cut, shown))
         };
-        Ok((keys.into_iter().filter(|listed| captured.selects(&listed.key)).map(line).collect(), end))
+        keys.into_iter().filter(|listed| captured.selects(&listed.key)).map(line).collect()
     }
 }

@@ -8,11 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use odgm_shard_client::{ClientError, ClientOptions, GridClient, SharedBuffer, Turns};
 use odgm_shard_protocol::protocol::Code;
 use odgm_transport::keyexpr;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::caller::Caller;
 use super::error::{HttpError, Result};
 use super::logins;
+use super::sweep::SWEEPS;
 use super::tls::Tls;
 use super::token::TokenFile;
 use crate::clients::access::{Access, User};
@@ -49,6 +50,7 @@ pub(super) struct Site {
     pub(super) memory: Memory,
     /// The turns of lists to request a page.
     pub(super) pages: Turns,
+    pub(super) sweeps: Arc<Semaphore>,
 }
 
 /// The memory for large bodies. Each kind has its own, so that none can starve another.
@@ -83,6 +85,7 @@ impl Site {
             client: client.with_buffer(LIST_BUFFER_BYTES),
             memory: Memory { requests, values: responses(), lists: responses() },
             pages: Turns::default(),
+            sweeps: Arc::new(Semaphore::new(SWEEPS)),
         })
     }
 
