@@ -268,7 +268,7 @@ def test_only_the_partitions_of_a_page_are_read(page: Page, tmp_path: Path) -> N
     node = Node(tmp_path)
     node.config["http"]["data"] = True
     with running([node]), odgm.connect(node.endpoint, timeout=DEADLINE) as grid:
-        wide = grid.create_collection("wide", partitions=83)
+        wide = grid.create_collection("wide", partitions=151)
         wide.put_many({f"k{number:03}": {"n": number} for number in range(170)})
         requests: list[str] = []
         page.on("request", lambda request: requests.append(request.url))

@@ -46,7 +46,7 @@ const byFirstId = (a, b) => (a.keys[0].order < b.keys[0].order ? -1 : 1);
 export async function* ordered(context, search) {
   const limit = Math.min(Math.ceil((2 * PAGE) / search.partitions), PAGE) + 1;
   // Most of many partitions have no key on a page. Their first ids tell which ones to read.
-  const hasMany = search.partitions > PAGE;
+  const hasMany = search.partitions > 3 * PAGE;
   const first = await readRuns(context, search, "*", hasMany ? { limit: 1, keys: 1, preview: undefined } : { limit });
   const unread = hasMany ? first.filter(({ keys }) => keys.length).sort(byFirstId) : [];
   /** @type {(run: Run, parameters: object) => Promise<Run>} */

@@ -87,7 +87,12 @@ impl GridClient {
         given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
         let key = self.options.keys.matching(Plane::Data, collection, PartitionChunk::Any, pattern);
         let call = Call { many: true, timeout, ..self.call(key.map_err(invalid)?, &given) };
-        self.collect_partitions(partitions, call).await
+        let mut pages = self.collect_partitions(partitions, call).await?;
+        // While a collection switches to new partitions, the old ones may still reply.
+        if self.known_partitions(collection).is_some_and(|known| known != partitions) {
+            pages.clear();
+        }
+        Ok(pages)
     }
 
     /// Requests one page of a replay from a partition. The parameters must not include `end` or `pack`.

@@ -299,6 +299,9 @@ async fn a_sweep_omits_incomplete_pages_and_those_of_another_layout() {
             grid.client.sweep_raw((&users, 4), "*", &parameters, Duration::from_secs(30)).await.unwrap();
         assert_eq!([0, 1, 2, 3].map(|number| pages.contains_key(&Partition(number))), complete);
     }
+    assert_eq!(grid.client.meta(&users).await.unwrap().partitions, 1);
+    let pages = grid.client.sweep_raw((&users, 4), "*", &[].into(), Duration::from_secs(30)).await.unwrap();
+    assert!(pages.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,5 @@
-//! Lists and replays as JSON lines. The next page is requested only when the caller has read the previous one.
+//! Lists and replays as JSON lines. Apart from a [`Sweep`], a page is requested only when the caller has read the
+//! previous one.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use odgm_shard_client::Listed;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::End;
-use odgm_shard_protocol::protocol::parameters::duration;
+use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::site::Site;
@@ -62,7 +62,7 @@ fn timeout_if_suitable(partitions: u32, parameters: &Parameters) -> Option<Durat
     };
     let is_known = |name: &str| own.contains(&name) || ["limit", "cons", "timeout"].contains(&name);
     let timeout = parameters.get("timeout").map_or(Some(TIMEOUT), |text| duration(text))?;
-    (partitions >= MIN_PARTITIONS && parameters.keys().all(|name| is_known(name)))
+    (partitions >= MIN_PARTITIONS && timeout <= MAX_TIMEOUT && parameters.keys().all(|name| is_known(name)))
         .then_some(timeout.min(TIMEOUT))
 }
 
@@ -80,6 +80,7 @@ mod tests {
         assert_eq!(seconds(1024, "keys=1;limit=4;where=[];timeout=10s"), Some(2));
         assert_eq!(seconds(1024, "count=1;timeout=1s"), Some(1));
         assert_eq!(seconds(4, "count=1"), None);
+        assert_eq!(seconds(1024, "count=1;timeout=2h"), None);
         for query in ["limit=1", "keys=1", "keys=1;limit=5", "count=1;where=[]", "count=1;timeout=x"] {
             assert_eq!(seconds(1024, query), None, "{query}");
         }
