@@ -13,7 +13,6 @@ use tokio::sync::{Semaphore, watch};
 use super::caller::Caller;
 use super::error::{HttpError, Result};
 use super::logins;
-use super::sweep::SWEEPS;
 use super::tls::Tls;
 use super::token::TokenFile;
 use crate::clients::access::{Access, User};
@@ -23,6 +22,8 @@ use crate::context::NodeContext;
 
 /// The values in one page of a list.
 const LIST_BUFFER_BYTES: usize = 4 << 20;
+/// Maximum number of concurrent sweeps. Further lists request one partition after another.
+const SWEEPS: usize = 4;
 /// The events that one stream holds in each of its queues. A stream that falls further behind replays the history.
 const EVENT_BUFFER_BYTES: usize = 64 << 10;
 

@@ -14,8 +14,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::site::Site;
 use super::target::{Objects, Parameters};
 
-/// Maximum number of concurrent sweeps. Further lists request one partition after another.
-pub(super) const SWEEPS: usize = 4;
 /// Fewer partitions are requested one after another.
 const MIN_PARTITIONS: u32 = 32;
 /// Maximum number of keys in a sweep.
