@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 
-use crate::config::NodeConfig;
+use crate::config::{Configuration, NodeConfig};
 use crate::node::Node;
 use crate::process::crash;
 
@@ -22,7 +22,7 @@ use crate::process::crash;
 #[derive(Debug)]
 #[must_use = "nothing starts until `run` is called"]
 pub struct NodeBuilder {
-    config: NodeConfig,
+    config: Configuration,
     exit_on_panic: bool,
 }
 
@@ -30,6 +30,11 @@ impl Node {
     /// Returns a builder that runs a node inside this program. A program that has its own tokio runtime, or
     /// runs several nodes, calls [`Node::start`] instead.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
+        Node::builder_with(config.into())
+    }
+
+    /// Like [`Node::builder`], but accepts all settings.
+    pub fn builder_with(config: Configuration) -> NodeBuilder {
         NodeBuilder { config, exit_on_panic: true }
     }
 }
@@ -68,7 +73,7 @@ impl NodeBuilder {
         }
         let runtime = tokio::runtime::Runtime::new().context("failed to start the runtime")?;
         runtime.block_on(Box::pin(async {
-            let node = Node::start(self.config).await?;
+            let node = Node::start_with(self.config).await?;
             let running = async {
                 node.ready().await?;
                 program(&node).await

@@ -1,6 +1,6 @@
 //! The configuration of a node: every key, its default, its unit and its effect.
 //!
-//! [`NodeConfig::load`] applies the YAML file, the environment and `--set` on top of the defaults. It rejects
+//! [`Configuration::load`] applies the YAML file, the environment and `--set` on top of the defaults. It rejects
 //! unknown keys, wrong types and invalid values before anything starts, reporting the key, its value, its
 //! source and the allowed values. A validated configuration is not checked again.
 
@@ -31,6 +31,7 @@ mod layers;
 mod memory;
 mod ports;
 mod provenance;
+mod released;
 mod reload;
 pub(crate) mod secret;
 mod slips;
@@ -42,13 +43,14 @@ pub use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
 pub(crate) use http::SPARE_CONNECTIONS;
-pub use http::{HttpLimits, HttpOptions};
-pub use layers::{Loaded, SetError, Setting};
+pub use http::{HttpLimits, HttpSection};
+pub use layers::{LoadedConfiguration, SetError, Setting};
 pub use memory::MemoryLimit;
 pub use odgm_shard_protocol::object::Partitioner;
 pub use odgm_shard_protocol::quantity::{Period, PeriodRange, Size};
 pub use odgm_shard_server::cluster::description::Storage;
 pub(crate) use ports::DataAccess;
+pub use released::{ClusterOptions, HttpOptions, Loaded, NodeConfig};
 pub use reload::ReloadedAccess;
 pub use secret::Password;
 pub use storage::{
@@ -60,18 +62,19 @@ pub use sync::{SYNC_STATE, SyncOptions, SyncSide, id_prefix};
 /// the budgets down to fit less.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Written", into = "Written")]
-pub struct NodeConfig {
+#[non_exhaustive]
+pub struct Configuration {
     /// This node.
     pub node: NodeOptions,
     /// The cluster that the node belongs to.
-    pub cluster: ClusterOptions,
+    pub cluster: ClusterSection,
     /// The client session.
     pub zenoh: ZenohOptions,
     /// Access control on the client port. Without this section, anyone who can reach the port has full
     /// access; with it, only what a role allows. Changes take effect without a restart.
     pub access: Option<AccessOptions>,
     /// Probes, metrics, status, the console, and access to the data.
-    pub http: HttpOptions,
+    pub http: HttpSection,
     /// The storage layers.
     pub storage: StorageOptions,
     /// Consensus.
@@ -92,14 +95,14 @@ pub struct NodeConfig {
     pub partition_by: BTreeMap<String, Partitioner>,
 }
 
-impl Default for NodeConfig {
+impl Default for Configuration {
     fn default() -> Self {
-        NodeConfig {
+        Configuration {
             node: NodeOptions::default(),
-            cluster: ClusterOptions::default(),
+            cluster: ClusterSection::default(),
             zenoh: ZenohOptions::default(),
             access: None,
-            http: HttpOptions::default(),
+            http: HttpSection::default(),
             storage: StorageOptions::default(),
             raft: RaftOptions::default(),
             limits: LimitOptions::default(),
@@ -112,7 +115,7 @@ impl Default for NodeConfig {
     }
 }
 
-impl NodeConfig {
+impl Configuration {
     /// Returns the effective configuration as YAML.
     pub fn to_yaml(&self) -> String {
         yaml_serde::to_string(self).expect("the tree has only string keys and plain values")
@@ -133,16 +136,16 @@ impl NodeConfig {
     }
 }
 
-/// A [`NodeConfig`] as it is written, with the captures inside their collections.
+/// A [`Configuration`] as it is written, with the captures inside their collections.
 #[derive(Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename = "NodeConfig")]
+#[serde(default, deny_unknown_fields, rename = "Configuration")]
 struct Written {
     node: NodeOptions,
-    cluster: ClusterOptions,
+    cluster: ClusterSection,
     zenoh: ZenohOptions,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
     access: Option<AccessOptions>,
-    http: HttpOptions,
+    http: HttpSection,
     storage: StorageOptions,
     raft: RaftOptions,
     limits: LimitOptions,
@@ -153,14 +156,14 @@ struct Written {
 
 impl Default for Written {
     fn default() -> Self {
-        NodeConfig::default().into()
+        Configuration::default().into()
     }
 }
 
-impl From<NodeConfig> for Written {
-    fn from(config: NodeConfig) -> Self {
+impl From<Configuration> for Written {
+    fn from(config: Configuration) -> Self {
         let collections = config.descriptions();
-        let NodeConfig {
+        let Configuration {
             node,
             cluster,
             zenoh,
@@ -179,7 +182,7 @@ impl From<NodeConfig> for Written {
     }
 }
 
-impl From<Written> for NodeConfig {
+impl From<Written> for Configuration {
     fn from(written: Written) -> Self {
         let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync } =
             written;
@@ -190,7 +193,7 @@ impl From<Written> for NodeConfig {
         let grouped = collections.iter().filter(|it| !it.partition_by.is_default());
         let partition_by = grouped.map(|it| (it.spec.name.clone(), it.partition_by)).collect();
         let collections = collections.into_iter().map(|it| it.spec).collect();
-        NodeConfig {
+        Configuration {
             node,
             cluster,
             zenoh,
@@ -238,7 +241,8 @@ impl Default for NodeOptions {
 /// The cluster a node belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ClusterOptions {
+#[non_exhaustive]
+pub struct ClusterSection {
     /// The cluster name. Nodes with a different cluster name are ignored. Default `odgm`.
     pub name: String,
     /// The prefix of every key. Default `odgm`.
@@ -277,9 +281,9 @@ pub enum Upgrade {
     Manual,
 }
 
-impl Default for ClusterOptions {
+impl Default for ClusterSection {
     fn default() -> Self {
-        ClusterOptions {
+        ClusterSection {
             name: "odgm".into(),
             root: "odgm".into(),
             listen: vec!["tcp/127.0.0.1:7448".into()],

@@ -17,7 +17,7 @@ use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{NodeConfig, Upgrade};
+use crate::config::{Configuration, Upgrade};
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::peers::messages::ReplicaReport;
 use crate::peers::reports::PeerReports;
@@ -40,7 +40,7 @@ pub enum Failure {
 /// This node, from before it joins a cluster until it stops.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) config: NodeConfig,
+    pub(crate) config: Configuration,
     pub(crate) node: NodeId,
     /// Links to the other nodes.
     pub(crate) links: Arc<Links>,
@@ -61,7 +61,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn new(config: NodeConfig, links: Arc<Links>, session_id: String) -> Self {
+    pub(crate) fn new(config: Configuration, links: Arc<Links>, session_id: String) -> Self {
         Member {
             config,
             node: NodeId(links.me().0),

@@ -24,7 +24,7 @@ use uuid::Uuid;
 use crate::admin::{self, auto_join, configured_collections, meta};
 use crate::clients::access::Access;
 use crate::clients::port::{ClientPort, LoadAccess, discovery};
-use crate::config::{NodeConfig, ReloadedAccess};
+use crate::config::{Configuration, NodeConfig, ReloadedAccess};
 use crate::consistency::background;
 use crate::context::NodeContext;
 use crate::disk::stores::Stores;
@@ -67,6 +67,14 @@ impl Node {
     /// Fails if the data directory is in use, damaged or a copy of a running node's directory, or if a port
     /// is in use.
     pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+        Node::start_with(config.into()).await
+    }
+
+    /// Like [`Node::start`], but accepts all settings.
+    ///
+    /// # Errors
+    /// Fails like [`Node::start`].
+    pub async fn start_with(config: Configuration) -> anyhow::Result<Node> {
         let cores = Cores::start().context("failed to start the core threads")?;
         config.zenoh_ports().iter().for_each(|port| port.log());
         let secrets = config.read_secrets()?;
@@ -192,6 +200,14 @@ impl Node {
     /// configuration takes effect at the next start. Never completes; [`Node::status`] reports what could not
     /// be applied.
     pub async fn follow_access(&self, load: impl Fn() -> anyhow::Result<NodeConfig> + Send + Sync + 'static) {
+        self.follow_access_with(move || load().map(Configuration::from)).await;
+    }
+
+    /// Like [`Node::follow_access`], but accepts all settings.
+    pub async fn follow_access_with(
+        &self,
+        load: impl Fn() -> anyhow::Result<Configuration> + Send + Sync + 'static,
+    ) {
         let invalid = |error: anyhow::Error| ReloadedAccess::invalid(None, vec![format!("{error:#}")]);
         self.reload_access(Arc::new(move || load().map_or_else(invalid, ReloadedAccess::valid))).await;
     }

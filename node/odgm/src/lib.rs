@@ -53,7 +53,7 @@ pub use odgm_shard_client as client;
 #[cfg(feature = "node")]
 pub mod node {
     pub use odgm_node_daemon::builder::NodeBuilder;
-    pub use odgm_node_daemon::config::NodeConfig;
+    pub use odgm_node_daemon::config::{Configuration, NodeConfig, Storage, Upgrade};
     pub use odgm_node_daemon::node::Node;
     pub use odgm_node_daemon::process::crash::end_on_panic;
     pub use odgm_shard_server::cluster::{CollectionSpec, Replication};

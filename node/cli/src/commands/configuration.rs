@@ -1,6 +1,6 @@
 //! `odgm config`: shows and validates the effective configuration of a node.
 
-use odgm_node_daemon::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
+use odgm_node_daemon::config::{ConfigErrors, Configuration, LoadedConfiguration, MemoryLimit};
 use odgm_node_daemon::http::{Tls, TokenFile};
 use serde_json::json;
 
@@ -14,12 +14,12 @@ pub(super) fn environment() -> Vec<(String, String)> {
 }
 
 /// Loads the configuration from files, the environment and flags.
-pub(super) fn load(layers: &Layers) -> Result<Loaded, ConfigErrors> {
+pub(super) fn load(layers: &Layers) -> Result<LoadedConfiguration, ConfigErrors> {
     let memory = MemoryLimit::of_this_process();
-    NodeConfig::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
+    Configuration::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
 }
 
-fn loaded(layers: &Layers) -> Result<NodeConfig, Failure> {
+fn loaded(layers: &Layers) -> Result<Configuration, Failure> {
     let loaded = load(layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
         output::say(warning);

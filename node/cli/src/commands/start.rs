@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
 use futures_util::future::maybe_done;
-use odgm_node_daemon::config::{HttpOptions, MemoryLimit, NodeConfig, ReloadedAccess};
+use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
@@ -48,7 +48,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
 
     let first = config.clone();
     let node = tokio::select! {
-        started = Node::start(config) => started.map_err(|error| Failure::Refused(format!("{error:#}")))?,
+        started = Node::start_with(config) => started.map_err(|error| Failure::Refused(format!("{error:#}")))?,
         () = signalled(&mut terminate) => return Ok(output::DONE),
     };
     let code = match HttpServer::start_for(&node, Views::of(&node, metrics), settings).await {
@@ -91,7 +91,7 @@ fn restart() -> std::io::Error {
     }
 }
 
-fn http_settings(config: &NodeConfig, layers: &Layers) -> Result<Settings, Failure> {
+fn http_settings(config: &Configuration, layers: &Layers) -> Result<Settings, Failure> {
     let data = config.data_access(layers.config.is_some());
     let tls = Tls::read(&config.http).map_err(Failure::Refused)?;
     Ok(Settings { data, token: read_token(&config.http)?, tls })
@@ -105,7 +105,7 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-fn read_token(http: &HttpOptions) -> Result<Option<TokenFile>, Failure> {
+fn read_token(http: &HttpSection) -> Result<Option<TokenFile>, Failure> {
     let path = &http.token_file;
     let open = || TokenFile::open(path).map(|token| token.trusting_localhost(http.trust_localhost));
     let token = (!path.is_empty()).then(open).transpose();
@@ -122,7 +122,7 @@ fn use_small_pages() {
 }
 
 /// Waits for a signal or a failure; returns the exit code.
-async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &mut Signals) -> u8 {
+async fn serve(node: &Node, (layers, first): (Layers, Configuration), terminate: &mut Signals) -> u8 {
     let ready = async {
         if node.ready().await.is_ok() {
             tracing::info!("ready");
@@ -135,7 +135,9 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
     let access = node.reload_access(Arc::new(move || match &layers.config {
         // A pipe can be read only once.
         Some(_) if !is_file => ReloadedAccess::valid(first.clone()),
-        file => NodeConfig::reload_access(file.as_deref(), &configuration::environment(), &layers.settings),
+        file => {
+            Configuration::reload_access(file.as_deref(), &configuration::environment(), &layers.settings)
+        }
     }));
     let running = async {
         tokio::join!(ready, access, &mut syncs);

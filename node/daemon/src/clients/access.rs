@@ -32,7 +32,7 @@ use self::dictionary::{Dictionary, Login};
 pub(crate) use self::login::User;
 pub use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
-use crate::config::{AccessOptions, NodeConfig};
+use crate::config::{AccessOptions, Configuration};
 
 /// The access control settings and credentials that a node needs to open its sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Access {
     ///
     /// # Errors
     /// Fails if a file cannot be read or contains no password.
-    pub(crate) fn read(config: &NodeConfig, secrets: &Secrets) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn read(config: &Configuration, secrets: &Secrets) -> anyhow::Result<Option<Self>> {
         let Some(options) = config.access.clone() else { return Ok(None) };
         let mut identities: Vec<_> = secrets.all().map(NodeIdentity::derive).collect();
         if identities.is_empty() {
@@ -126,7 +126,7 @@ impl Access {
     pub(crate) fn guard(
         &self,
         options: &mut SessionOptions,
-        config: &NodeConfig,
+        config: &Configuration,
         captured: &CapturedKeys,
     ) -> anyhow::Result<Guard> {
         let classes = Classes::of(&self.options);
@@ -150,7 +150,7 @@ impl Access {
 
     /// Returns the options of the session that logs in at the other nodes to serve their clients, or `None`
     /// for a standalone node. That session must not listen, because it enforces no rules.
-    pub(crate) fn dialer(&self, config: &NodeConfig) -> Option<SessionOptions> {
+    pub(crate) fn dialer(&self, config: &Configuration) -> Option<SessionOptions> {
         let mut options = config.client_session();
         let own =
             self.identities.first().filter(|_| options.is_dialed || !config.zenoh.connect.is_empty())?;
@@ -166,7 +166,7 @@ impl Access {
     pub(crate) fn serve_roles(
         &self,
         session: &dyn Session,
-        config: &NodeConfig,
+        config: &Configuration,
         captured: &CapturedKeys,
     ) -> anyhow::Result<Box<dyn Declaration>> {
         Ok(roles::serve(session, &Keys::new(&config.cluster.root)?, captured, &self.options)?)

@@ -24,7 +24,7 @@ use self::credentials::Credentials;
 use crate::clients::access::{Access, CapturedKeys, Guard};
 use crate::clients::access_status::{AccessReport, AccessStatus};
 use crate::clients::endpoint::ClientEndpoint;
-use crate::config::{NodeConfig, ReloadedAccess};
+use crate::config::{Configuration, ReloadedAccess};
 use crate::process::open_files;
 
 /// How often the configuration and the files are read.
@@ -50,7 +50,7 @@ pub(crate) struct ClientPort {
 /// State shared by all sessions of the port.
 #[derive(Debug)]
 struct Opener {
-    config: NodeConfig,
+    config: Configuration,
     /// The session between the nodes.
     nodes: Arc<ZenohSession>,
     files: open_files::Shares,
@@ -70,7 +70,7 @@ struct Opened {
 impl ClientPort {
     /// Opens the port; `nodes` is the session between the nodes.
     pub(crate) async fn open(
-        config: &NodeConfig,
+        config: &Configuration,
         access: Option<Access>,
         nodes: Arc<ZenohSession>,
     ) -> anyhow::Result<Self> {

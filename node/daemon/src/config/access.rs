@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::endpoints::{MUTUAL_TLS, host, is_mutual};
 use super::error::Fault;
 use super::secret::{Password, password_problem};
-use super::{NodeConfig, ZenohMode};
+use super::{Configuration, ZenohMode};
 
 /// Matches all collections in a grant.
 pub(crate) const ALL: &str = "*";
@@ -100,7 +100,7 @@ impl AccessOptions {
     }
 
     /// Returns all invalid values.
-    pub(super) fn check(&self, config: &NodeConfig) -> Vec<Fault> {
+    pub(super) fn check(&self, config: &Configuration) -> Vec<Fault> {
         let mut faults = self.check_names();
         for (role, grants) in &self.roles {
             if grants.is_empty() {
@@ -203,7 +203,7 @@ impl AccessOptions {
     }
 
     /// Checks the requirements that access control places on the rest of the configuration.
-    fn check_rest(&self, config: &NodeConfig) -> Vec<Fault> {
+    fn check_rest(&self, config: &Configuration) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut add = |path: &[&str], problem: &str| {
             let path = path.iter().map(|step| (*step).to_owned()).collect();

@@ -15,7 +15,8 @@ use super::endpoints::{MUTUAL_TLS, is_encrypted, is_loopback, mutual_tls_slip};
 use super::error::Fault;
 use super::provenance::Provenance;
 use super::{
-    Compression, ConfigErrors, DataBackend, LogBackend, NodeConfig, Period, Size, SnapshotBackend, ZenohMode,
+    Compression, ConfigErrors, Configuration, DataBackend, LogBackend, Period, Size, SnapshotBackend,
+    ZenohMode,
 };
 
 struct Faults(Vec<Fault>);
@@ -70,8 +71,8 @@ impl Faults {
 
 const DAY: u64 = 24 * 3600;
 
-impl NodeConfig {
-    /// Validates a configuration that was built programmatically. [`NodeConfig::load`] does this
+impl Configuration {
+    /// Validates a configuration that was built programmatically. [`Configuration::load`] does this
     /// automatically.
     ///
     /// # Errors

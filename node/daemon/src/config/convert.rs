@@ -15,7 +15,7 @@ use odgm_transport::endpoint;
 use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::settings::ZenohSettings;
 
-use super::{DataSync, LogBackend, NodeConfig, RetainOptions, RetainStrategy, ZenohMode};
+use super::{Configuration, DataSync, LogBackend, RetainOptions, RetainStrategy, ZenohMode};
 
 /// Time after which a replica abandons a request. Longer than any deadline that a client can set.
 const LAST_DEADLINE: Duration = MAX_TIMEOUT.saturating_add(Duration::from_secs(10));
@@ -25,7 +25,7 @@ pub(crate) const ORDINAL: &str = "{ordinal}";
 /// Upper bound on the number of nodes in a cluster.
 const MAX_ORDINAL: u32 = 1000;
 
-impl NodeConfig {
+impl Configuration {
     /// Returns the options of the client session.
     pub fn client_session(&self) -> SessionOptions {
         let mode = match self.zenoh.mode {
@@ -230,14 +230,14 @@ mod tests {
 
     #[test]
     fn no_replica_times_out_before_its_caller() {
-        let config = NodeConfig::default();
+        let config = Configuration::default();
         assert!(config.raft_options().request_deadline > MAX_TIMEOUT);
         assert!(config.write_options().deadline > MAX_TIMEOUT);
     }
 
     #[test]
     fn a_node_does_not_connect_to_itself() {
-        let mut config = NodeConfig::default();
+        let mut config = Configuration::default();
         config.node.name = "odgm-1".into();
         config.cluster.peers =
             ["tcp/odgm-0.odgm.ns.svc:7448", "tcp/odgm-1.odgm.ns.svc:7448", "tcp/odgm-10:7448"]
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn node_connects_to_peers_with_lower_numbers() {
-        let mut config = NodeConfig::default();
+        let mut config = Configuration::default();
         config.cluster.peers = vec!["tcp/odgm-{ordinal}.odgm.ns.svc:7448".into(), "tcp/other:7448".into()];
         let mut connect = |name: &str| {
             config.node.name = name.into();
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_only_peer_is_itself_is_alone() {
-        let mut config = NodeConfig::default();
+        let mut config = Configuration::default();
         config.node.name = "grid-odgm-0".into();
         config.cluster.listen = vec!["tcp/0.0.0.0:7448".into()];
         for own in ["tcp/grid-odgm-0.grid-odgm-nodes.default.svc.cluster.local:7448", "tcp/127.0.0.1:7448"] {

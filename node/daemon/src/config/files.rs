@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use odgm_transport::relay::ServerTls;
 use odgm_transport::secrets::Secrets;
 
-use super::NodeConfig;
+use super::Configuration;
 use super::endpoints::{DICTIONARY, is_mutual};
 use super::secret::read_password;
 
@@ -16,7 +16,7 @@ pub(crate) fn certificate_time() -> SystemTime {
     SystemTime::now()
 }
 
-impl NodeConfig {
+impl Configuration {
     /// Returns the errors in the password, certificate and cluster secret files. Skips files in directories
     /// for which `is_skipped` returns true.
     pub fn check_files(&self, is_skipped: impl Fn(&Path) -> bool) -> Vec<String> {

@@ -11,7 +11,8 @@ pub(crate) const SPARE_CONNECTIONS: u32 = 512;
 /// The HTTP port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct HttpOptions {
+#[non_exhaustive]
+pub struct HttpSection {
     /// `host:port`. Default `127.0.0.1:8090`.
     pub listen: String,
     /// A file with the token that remote callers must send as `Authorization: Bearer TOKEN` for everything
@@ -36,9 +37,9 @@ pub struct HttpOptions {
     pub limits: HttpLimits,
 }
 
-impl Default for HttpOptions {
+impl Default for HttpSection {
     fn default() -> Self {
-        HttpOptions {
+        HttpSection {
             listen: "127.0.0.1:8090".into(),
             token_file: String::new(),
             trust_localhost: true,
@@ -73,6 +74,7 @@ pub(super) fn is_origin(text: &str) -> bool {
 /// The limits of the HTTP port. Probes and metrics are exempt from all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct HttpLimits {
     /// The maximum number of connections, without those that serve a list, an event stream or a wait.
     pub connections: u32,

@@ -11,13 +11,13 @@ use super::error::json;
 use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
 use super::provenance::Provenance;
 use super::secret::shown_setting;
-use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig, ReloadedAccess, slips};
+use super::{ConfigError, ConfigErrors, Configuration, MemoryLimit, ReloadedAccess, slips};
 
 /// A loaded and validated configuration.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct LoadedConfiguration {
     /// The configuration.
-    pub config: NodeConfig,
+    pub config: Configuration,
     /// Warnings for the log, such as ignored variables.
     pub warnings: Vec<String>,
 }
@@ -57,7 +57,7 @@ impl std::str::FromStr for Setting {
     }
 }
 
-impl NodeConfig {
+impl Configuration {
     /// Merges the layers and validates the result.
     ///
     /// # Errors
@@ -66,27 +66,27 @@ impl NodeConfig {
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
-    ) -> Result<Loaded, ConfigErrors> {
-        NodeConfig::load_within(None, file, environment, settings)
+    ) -> Result<LoadedConfiguration, ConfigErrors> {
+        Configuration::load_within(None, file, environment, settings)
     }
 
-    /// Like [`NodeConfig::load`], but fits the memory budgets into the available memory.
+    /// Like [`Configuration::load`], but fits the memory budgets into the available memory.
     ///
     /// # Errors
-    /// Fails like [`NodeConfig::load`], and also if the configured budgets do not fit.
+    /// Fails like [`Configuration::load`], and also if the configured budgets do not fit.
     pub fn load_within(
         memory: Option<&MemoryLimit>,
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
-    ) -> Result<Loaded, ConfigErrors> {
+    ) -> Result<LoadedConfiguration, ConfigErrors> {
         let mut layers = Merged::read(file, environment, settings)?;
         let mut wrong = layers.check_ignored();
         let Merged { figment, file, mut warnings, .. } = layers;
         let provenance = Provenance::new(&figment, file.as_ref());
         let refused = |error: &figment::Error| ConfigErrors::from(provenance.refused(error));
         let mut merged = figment.find_value("").map_err(|error| refused(&error))?;
-        let mut config: NodeConfig = document::read(&mut merged).map_err(|error| refused(&error))?;
+        let mut config: Configuration = document::read(&mut merged).map_err(|error| refused(&error))?;
         let given =
             |key: &str| figment.find_metadata(key).is_some_and(|metadata| metadata.name != "the defaults");
         if !given("cluster.bootstrap")
@@ -104,7 +104,7 @@ impl NodeConfig {
             return Err(provenance.error(&path, unfit.problem).into());
         }
         warnings.extend(config.warnings());
-        Ok(Loaded { config, warnings })
+        Ok(LoadedConfiguration { config, warnings })
     }
 
     /// Reloads the `access` section for a running node, to the extent that the configuration is usable.
@@ -113,7 +113,7 @@ impl NodeConfig {
         environment: &[(String, String)],
         settings: &[Setting],
     ) -> ReloadedAccess {
-        match NodeConfig::load(file, environment.to_vec(), settings) {
+        match Configuration::load(file, environment.to_vec(), settings) {
             Ok(loaded) => ReloadedAccess::valid(loaded.config),
             Err(ConfigErrors(errors)) => {
                 let merged = Merged::read(file, environment.to_vec(), settings).ok();
@@ -141,7 +141,7 @@ impl Merged {
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<Self, ConfigErrors> {
-        let defaults = NodeConfig::default();
+        let defaults = Configuration::default();
         let shape = Value::serialize(&defaults).expect("the defaults are plain values");
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
         let file = file.map(read_file).transpose()?;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use odgm_storage::composite::REPLICA_WRITE_BUFFER_BYTES;
 
-use super::{DataBackend, NodeConfig, Size};
+use super::{Configuration, DataBackend, Size};
 
 /// Memory that a node uses outside its budgets: code, threads, sessions, table indexes, and data being
 /// compacted.
@@ -87,7 +87,7 @@ pub(super) struct Unfit {
     pub(super) problem: String,
 }
 
-impl NodeConfig {
+impl Configuration {
     /// Reduces the default budgets so that all budgets fit. `gave` reports which keys were set explicitly.
     ///
     /// # Errors
@@ -179,8 +179,12 @@ mod tests {
         MemoryLimit { bytes: Size::mib(mib), source: "a test".into() }
     }
 
-    fn fitted(mib: u64, given: &[&str], change: impl Fn(&mut NodeConfig)) -> Result<NodeConfig, String> {
-        let mut config = NodeConfig::default();
+    fn fitted(
+        mib: u64,
+        given: &[&str],
+        change: impl Fn(&mut Configuration),
+    ) -> Result<Configuration, String> {
+        let mut config = Configuration::default();
         config.node.data_dir = "/nowhere".into();
         change(&mut config);
         config
@@ -231,7 +235,7 @@ mod tests {
 
     #[test]
     fn budgets_that_do_not_fit_are_rejected_with_their_sizes() {
-        let large = |config: &mut NodeConfig| config.storage.data.write_buffer_bytes = Size::mib(512);
+        let large = |config: &mut Configuration| config.storage.data.write_buffer_bytes = Size::mib(512);
         let error = fitted(512, &["storage.data.write_buffer_bytes"], large).unwrap_err();
         assert!(
             error.starts_with("storage.data.write_buffer_bytes: ") && error.contains("512MiB (a test)"),

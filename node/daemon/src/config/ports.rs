@@ -6,7 +6,7 @@ use odgm_transport::settings::ZenohSettings;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::NodeConfig;
+use super::Configuration;
 use super::endpoints::{DICTIONARY, is_encrypted, is_loopback, is_mutual};
 
 /// What the HTTP port offers of the data.
@@ -44,7 +44,7 @@ impl fmt::Display for Port {
     }
 }
 
-impl NodeConfig {
+impl Configuration {
     /// Describes the endpoints of the client port and of the cluster port.
     pub fn zenoh_ports(&self) -> Vec<Port> {
         let settings = self.zenoh_settings();

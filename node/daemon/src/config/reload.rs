@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use figment::value::{Dict, Value};
 use serde::de::DeserializeOwned;
 
-use super::{AccessOptions, NodeConfig, document};
+use super::{AccessOptions, Configuration, document};
 
 /// The usable part of the `access` section, and the configuration errors.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ enum Section {
 
 impl ReloadedAccess {
     /// Takes the `access` section of a valid configuration.
-    pub fn valid(config: NodeConfig) -> Self {
+    pub fn valid(config: Configuration) -> Self {
         ReloadedAccess { section: Section::Valid(config.access), errors: Vec::new() }
     }
 

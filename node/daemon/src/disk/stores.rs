@@ -16,7 +16,7 @@ use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
 use odgm_storage::disk::{Disk, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
 
-use crate::config::{LogBackend, NodeConfig};
+use crate::config::{Configuration, LogBackend};
 use crate::membership::identity::Identity;
 use crate::membership::{installation, succession};
 
@@ -41,7 +41,7 @@ impl Stores {
     ///
     /// # Errors
     /// Fails if another process uses the directory, different backends wrote it, or a layer cannot be opened.
-    pub(crate) fn open(config: &NodeConfig) -> anyhow::Result<Self> {
+    pub(crate) fn open(config: &Configuration) -> anyhow::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = config.node.data_dir.clone();
         let opened = Instant::now();
@@ -62,7 +62,7 @@ impl Stores {
     /// With the `memory_log` backend, the log is lost at every restart, so the node gets a new identity and
     /// new replicas. With `sync: none`, a machine crash may lose the tail of the log, so the replicas are
     /// marked as incomplete and do not vote until they have caught up.
-    fn check_log_is_complete(&self, config: &NodeConfig) -> anyhow::Result<()> {
+    fn check_log_is_complete(&self, config: &Configuration) -> anyhow::Result<()> {
         if config.storage.log.backend == LogBackend::MemoryLog {
             Identity::forget(&self.disk, &self.dir)?;
             self.storage.give_up_replicas()?;
@@ -213,8 +213,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    fn config(dir: &std::path::Path) -> NodeConfig {
-        let mut config = NodeConfig::default();
+    fn config(dir: &std::path::Path) -> Configuration {
+        let mut config = Configuration::default();
         config.node.data_dir = dir.to_owned();
         config.storage.log.sync = SyncPolicy::None;
         config.storage.log.segment_bytes = crate::config::Size::mib(1);

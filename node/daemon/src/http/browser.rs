@@ -18,7 +18,7 @@ use super::error::{HttpError, Result};
 use super::headers::single;
 use super::site::Site;
 use super::traffic::MONITORED;
-use crate::config::HttpOptions;
+use crate::config::HttpSection;
 
 /// The headers of every response that does not set them itself. The policy gives a stored page an origin of its
 /// own, and no scripts.
@@ -49,7 +49,7 @@ pub(super) async fn guard(State(site): State<Arc<Site>>, request: Request, next:
     response
 }
 
-pub(super) fn check(options: &HttpOptions, request: &Request) -> Result<()> {
+pub(super) fn check(options: &HttpSection, request: &Request) -> Result<()> {
     let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let (path, host) = (request.uri().path(), single(request.headers(), &header::HOST)?);
     let is_browser = text(header::USER_AGENT.as_str()).is_some_and(|agent| agent.starts_with("Mozilla/"));
@@ -81,7 +81,7 @@ pub(super) fn check(options: &HttpOptions, request: &Request) -> Result<()> {
     Ok(())
 }
 
-fn is_known_host(options: &HttpOptions, header: &str) -> bool {
+fn is_known_host(options: &HttpSection, header: &str) -> bool {
     let Ok(authority) = header.parse::<Authority>() else { return false };
     let host = authority.host().trim_end_matches('.');
     let listened = options.listen.rsplit_once(':').map(|(host, _)| host);

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::config::HttpOptions;
+use crate::config::HttpSection;
 
 const PREFLIGHT: [(&str, &str); 4] = [
     ("access-control-allow-methods", "GET, HEAD, PUT, POST, DELETE"),
@@ -24,7 +24,7 @@ const EXPOSED: &str = "Allow, ETag, Odgm-Attachment, Odgm-Created-Revision, Odgm
                        Odgm-Revision, Odgm-Size, Odgm-Ttl-Ms, Odgm-Version, Retry-After, WWW-Authenticate";
 
 /// Returns the origin of a request, if it is listed.
-pub(super) fn listed_origin(options: &HttpOptions, request: &Request) -> Option<HeaderValue> {
+pub(super) fn listed_origin(options: &HttpSection, request: &Request) -> Option<HeaderValue> {
     let origin = request.headers().get(header::ORIGIN)?;
     let is_listed = options.origins.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(origin.as_bytes()));
     is_listed.then(|| origin.clone())

@@ -9,7 +9,7 @@ use super::caller::{Addresses, Caller};
 use super::conditions::Conditions;
 use super::target::{Target, parse_parameters};
 use super::{browser, events, headers, site};
-use crate::config::HttpOptions;
+use crate::config::HttpSection;
 
 /// Valid inputs: a target, and a header in each further line.
 pub const SEEDS: &[&str] = &[
@@ -43,7 +43,7 @@ pub fn request(bytes: &[u8]) -> bool {
     }
     let (address, given) = (([127, 0, 0, 1], 1).into(), request.headers());
     Caller::of(Addresses { remote: address, local: address }, &request);
-    let _ = browser::check(&HttpOptions::default(), &request);
+    let _ = browser::check(&HttpSection::default(), &request);
     let _ = (Conditions::parse(given), headers::describe_body(given), headers::accepts_events(given));
     let _ = site::basic_login(given);
     if let Ok(Some(places)) = events::resumed_places(given) {

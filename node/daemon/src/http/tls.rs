@@ -18,7 +18,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::logins::FAILURES;
 use crate::clients::access_status::AccessStatus;
-use crate::config::{HttpOptions, certificate_time};
+use crate::config::{HttpSection, certificate_time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -32,7 +32,7 @@ pub struct Tls {
 
 impl Tls {
     /// Reads the certificate and the key, if they are configured.
-    pub fn read(options: &HttpOptions) -> Result<Option<Tls>, String> {
+    pub fn read(options: &HttpSection) -> Result<Option<Tls>, String> {
         if options.certificate_file.is_empty() {
             return Ok(None);
         }

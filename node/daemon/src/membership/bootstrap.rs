@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::config::{NodeConfig, ORDINAL};
+use crate::config::{Configuration, ORDINAL};
 use crate::disk::stores::Stores;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Membership;
@@ -41,7 +41,7 @@ const SLOW_CONNECT: Duration = Duration::from_millis(1500);
 const SILENT_PEERS: Duration = Duration::from_secs(5);
 
 /// Whether this node is the bootstrap node.
-async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
+async fn is_bootstrap_node(config: &Configuration) -> anyhow::Result<bool> {
     if config.cluster.bootstrap == config.node.name {
         return Ok(true);
     }
@@ -69,7 +69,7 @@ pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Resul
 /// Waits until this node is a cluster member, either by bootstrapping the cluster or by being notified by
 /// another node. `opened` is a time at which the cluster session was open.
 pub(crate) async fn wait_for_membership(
-    config: &NodeConfig,
+    config: &Configuration,
     links: &Arc<Links>,
     stores: &Stores,
     enrolment: &Arc<Enrolment>,
@@ -114,7 +114,7 @@ pub(crate) async fn wait_for_membership(
 }
 
 async fn try_bootstrap(
-    config: &NodeConfig,
+    config: &Configuration,
     links: &Links,
     stores: &Stores,
     enrolment: &Arc<Enrolment>,
@@ -135,7 +135,7 @@ async fn try_bootstrap(
 
 /// Returns how long the cluster port must have been open before a cluster is formed. The expected nodes alone prove
 /// nothing: a cluster may have grown beyond them, and this node may be its founder on an empty disk.
-fn observation(config: &NodeConfig, responding: usize) -> Duration {
+fn observation(config: &Configuration, responding: usize) -> Duration {
     let cluster = &config.cluster;
     let listed = cluster.peers.iter().filter(|peer| !endpoint::is_own(&cluster.listen, peer)).count();
     // A pattern stands for any number of nodes.
@@ -148,7 +148,7 @@ fn observation(config: &NodeConfig, responding: usize) -> Duration {
     }
 }
 
-fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<Vec<NodeRecord>, String> {
+fn initial_members(config: &Configuration, me: NodeId, others: &[Hello]) -> Result<Vec<NodeRecord>, String> {
     if let Some(member) = others.iter().find(|other| other.cluster.is_some()) {
         return Err(format!(
             "{} already belongs to a cluster: this node has no data and is waiting to be added by `odgm node replace`",
@@ -265,8 +265,8 @@ pub(crate) async fn write_first_records(
 mod tests {
     use super::*;
 
-    fn config(expected: u32) -> NodeConfig {
-        let mut config = NodeConfig::default();
+    fn config(expected: u32) -> Configuration {
+        let mut config = Configuration::default();
         config.cluster.expected_nodes = expected;
         config
     }

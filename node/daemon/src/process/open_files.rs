@@ -7,7 +7,7 @@
 use odgm_transport::options::MOST_SESSIONS;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::HttpOptions;
+use crate::config::HttpSection;
 
 /// File descriptors reserved for storage, up to half of the limit.
 const STORAGE: u64 = 8_192;
@@ -30,7 +30,7 @@ pub(crate) struct Shares {
 }
 
 /// Raises the soft limit to the hard limit, and divides it.
-pub(crate) fn raise_limit(is_relayed: bool, http: &HttpOptions) -> Shares {
+pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
     let before = getrlimit(Resource::Nofile);
     let wanted = before.maximum.unwrap_or(UNLIMITED);
     let raised = Rlimit { current: Some(wanted), maximum: before.maximum };

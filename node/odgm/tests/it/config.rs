@@ -2,23 +2,25 @@
 
 use std::time::Duration;
 
-use odgm_node_daemon::config::{ConfigErrors, Loaded, NodeConfig, Period, PeriodRange, Setting, Size};
+use odgm_node_daemon::config::{
+    ConfigErrors, Configuration, LoadedConfiguration, Period, PeriodRange, Setting, Size,
+};
 
 fn settings(given: &[&str]) -> Vec<Setting> {
     given.iter().map(|text| text.parse().unwrap()).collect()
 }
 
-fn load(yaml: &str, environment: &[(&str, &str)], set: &[&str]) -> Result<Loaded, ConfigErrors> {
+fn load(yaml: &str, environment: &[(&str, &str)], set: &[&str]) -> Result<LoadedConfiguration, ConfigErrors> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("odgm.yaml");
     std::fs::write(&path, yaml).unwrap();
     let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    NodeConfig::load(Some(&path), environment, &settings(set))
+    Configuration::load(Some(&path), environment, &settings(set))
 }
 
 #[test]
 fn the_documented_defaults_apply_without_any_layer() {
-    let config = NodeConfig::load(None, [], &[]).unwrap().config;
+    let config = Configuration::load(None, [], &[]).unwrap().config;
     let documented = r"
         node:      { name: odgm-0, data_dir: ./odgm-data, zone: '' }
         cluster:   { name: odgm, root: odgm, listen: [tcp/127.0.0.1:7448], peers: [], expected_nodes: 1, bootstrap: odgm-0, secret_file: '' }
@@ -33,7 +35,7 @@ fn the_documented_defaults_apply_without_any_layer() {
         limits:    { value_bytes: 8MiB, inflight_bytes: 64MiB, rid_window: 60s, replicas_per_node: 4096 }
         collections: [ { name: default, partitions: 4, replicas: 1, replication: raft } ]";
     assert_eq!(load(documented, &[], &[]).unwrap().config, config);
-    assert_eq!(config, NodeConfig::default());
+    assert_eq!(config, Configuration::default());
 }
 
 #[test]
@@ -106,7 +108,7 @@ fn a_variable_without_a_nested_key_is_ignored_with_a_warning() {
     let others =
         [("ODGM_CONNECT", "localhost:7447"), ("ODGM_PORT", "tcp://10.0.0.1:7447"), ("OTHER__X", "1")];
     let loaded = load("", &others, &[]).unwrap();
-    assert_eq!(loaded.config, NodeConfig::default());
+    assert_eq!(loaded.config, Configuration::default());
     assert_eq!(loaded.warnings.len(), 1);
     assert!(loaded.warnings[0].contains("ODGM_PORT"), "{:?}", loaded.warnings);
 }
@@ -131,7 +133,7 @@ fn a_top_level_key_can_also_be_set_by_an_environment_variable() {
         ("ODGM_NODE", "worker-3"),
     ];
     let loaded = load("", &links, &[]).unwrap();
-    assert_eq!((loaded.config, loaded.warnings.len()), (NodeConfig::default(), links.len()));
+    assert_eq!((loaded.config, loaded.warnings.len()), (Configuration::default(), links.len()));
 }
 
 #[test]
@@ -158,7 +160,7 @@ fn a_file_is_read_in_the_encodings_of_common_editors() {
         {
             std::fs::write(&path, bytes).unwrap();
             let read =
-                NodeConfig::load(Some(&path), [], &[]).unwrap_or_else(|error| panic!("{text}: {error}"));
+                Configuration::load(Some(&path), [], &[]).unwrap_or_else(|error| panic!("{text}: {error}"));
             assert_eq!(read.config, meant, "{text}");
         }
     }
@@ -183,7 +185,7 @@ fn errors_report_the_line_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("odgm.yaml");
     std::fs::write(&path, b"node:\n  zone: caf\xe9\n").unwrap();
-    let error = NodeConfig::load(Some(&path), [], &[]).unwrap_err().to_string();
+    let error = Configuration::load(Some(&path), [], &[]).unwrap_err().to_string();
     assert!(error.contains("line 2") && error.contains("UTF-8") && error.contains("odgm.yaml"), "{error}");
 }
 
@@ -215,7 +217,7 @@ fn a_missing_space_after_a_colon_does_not_silently_drop_the_setting() {
 
 #[test]
 fn an_empty_section_keeps_its_defaults() {
-    assert_eq!(load("node:\nzenoh:\n  connect:\n", &[], &[]).unwrap().config, NodeConfig::default());
+    assert_eq!(load("node:\nzenoh:\n  connect:\n", &[], &[]).unwrap().config, Configuration::default());
 }
 
 #[test]
@@ -333,7 +335,7 @@ fn the_table_of_wrong_values_covers_every_key() {
         }
     }
     let mut keys = Vec::new();
-    leaves("", &yaml_serde::from_str(&NodeConfig::default().to_yaml()).unwrap(), &mut keys);
+    leaves("", &yaml_serde::from_str(&Configuration::default().to_yaml()).unwrap(), &mut keys);
     keys.retain(|key| key != "collections");
     for key in keys {
         assert!(WRONG.iter().any(|(tried, ..)| *tried == key), "{key} is not tried");
@@ -414,7 +416,7 @@ fn a_malformed_file_is_rejected_with_a_one_line_error() {
         let error = load(yaml, &[], &[]).map(|_| ()).expect_err(yaml).to_string();
         assert!(error.contains("odgm.yaml") && error.lines().count() == 1, "{yaml}: {error}");
     }
-    let missing = NodeConfig::load(Some("/nowhere/odgm.yaml".as_ref()), [], &[]).unwrap_err().to_string();
+    let missing = Configuration::load(Some("/nowhere/odgm.yaml".as_ref()), [], &[]).unwrap_err().to_string();
     assert!(missing.contains("/nowhere/odgm.yaml"), "{missing}");
 }
 
@@ -427,7 +429,7 @@ fn a_setting_without_a_key_or_value_is_rejected() {
 
 #[test]
 fn a_configuration_built_in_code_gets_the_same_validation() {
-    let mut config = NodeConfig::default();
+    let mut config = Configuration::default();
     assert_eq!(config.validate(), Ok(()));
     config.limits.value_bytes = Size::mib(9);
     let error = config.validate().unwrap_err().to_string();

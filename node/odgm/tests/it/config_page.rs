@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use odgm_node_daemon::config::NodeConfig;
+use odgm_node_daemon::config::Configuration;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
@@ -129,22 +129,22 @@ fn the_configuration_page_matches_the_doc_comments() {
     }
     // These are written inside their collections.
     types
-        .get_mut("NodeConfig")
+        .get_mut("Configuration")
         .unwrap()
         .retain(|section| !["captures", "collection_storage", "partition_by"].contains(&&*section.name));
     let further =
         types.remove("CollectionDefinition").unwrap().into_iter().filter(|part| part.name != "spec");
     types.get_mut("CollectionSpec").unwrap().extend(further);
-    let mut defaults = serde_json::to_value(NodeConfig::default()).unwrap();
+    let mut defaults = serde_json::to_value(Configuration::default()).unwrap();
     let any = "collections=[{name: any}]".parse().unwrap();
-    let given = NodeConfig::load(None, [], &[any]).unwrap().config;
+    let given = Configuration::load(None, [], &[any]).unwrap().config;
     defaults["collections"] = serde_json::to_value(&given.collections[0]).unwrap();
     defaults["collections"]["name"] = Value::Null;
     defaults["collections"]["storage"] = "disk".into();
     defaults["sync"] = serde_json::to_value(odgm_node_daemon::config::SyncOptions::default()).unwrap();
 
     let mut tables = String::new();
-    for section in &types["NodeConfig"] {
+    for section in &types["Configuration"] {
         let (list, kind) = match section.kind.strip_prefix("Vec<") {
             Some(kind) => ("[]", kind.trim_end_matches('>')),
             None => ("", section.kind.trim_start_matches("Option<").trim_end_matches('>')),

@@ -56,6 +56,7 @@ mod ready;
 mod records;
 mod recover;
 mod released;
+mod released_config;
 mod repartition;
 mod replace;
 mod replica_moves;

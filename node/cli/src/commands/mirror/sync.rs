@@ -16,7 +16,7 @@ mod stored_status;
 
 use std::time::{Duration, Instant};
 
-use odgm_node_daemon::config::{NodeConfig, SYNC_STATE, SyncOptions};
+use odgm_node_daemon::config::{Configuration, SYNC_STATE, SyncOptions};
 use odgm_node_daemon::health::mirrors::Mirror;
 use odgm_node_daemon::node::Node;
 use odgm_shard_client::{ClientOptions, GridClient};
@@ -95,7 +95,11 @@ pub(in crate::commands) async fn run(common: &Common, arguments: SyncArguments) 
 }
 
 /// Runs the syncs of a validated configuration until `stop` is cancelled. No problem ends them, or the node.
-pub(in crate::commands) async fn run_configured(node: &Node, config: NodeConfig, stop: &CancellationToken) {
+pub(in crate::commands) async fn run_configured(
+    node: &Node,
+    config: Configuration,
+    stop: &CancellationToken,
+) {
     if config.sync.is_empty() || node.ready().await.is_err() {
         return;
     }

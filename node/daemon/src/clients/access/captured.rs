@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::capture::{self, Capture, CaptureSpec};
 
-use crate::config::NodeConfig;
+use crate::config::Configuration;
 use crate::config::access::ALL;
 
 /// The captures of each collection that has any.
@@ -15,7 +15,7 @@ pub(crate) struct CapturedKeys(BTreeMap<String, Vec<Capture>>);
 impl CapturedKeys {
     /// Returns the captures in the records, and those of configured collections that are yet to be created. A
     /// capture that a later change of the root made overlap it is omitted.
-    pub(crate) fn of(config: &NodeConfig, map: &ClusterMap) -> Self {
+    pub(crate) fn of(config: &Configuration, map: &ClusterMap) -> Self {
         let configured = map.lacking(&config.collections).map(|spec| {
             let wanted = config.captures.get(&spec.name).map_or(&[][..], Vec::as_slice);
             (spec.name.clone(), capture::resolve(wanted, &[]).unwrap_or_default())

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use odgm_transport::relay::ServerTls;
 
 use crate::clients::access::Access;
-use crate::config::{NodeConfig, ReloadedAccess, certificate_time};
+use crate::config::{Configuration, ReloadedAccess, certificate_time};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Credentials {
@@ -24,7 +24,11 @@ impl Credentials {
 
     /// Returns the reloaded credentials and any problems with them. `config` is the startup configuration.
     /// Blocks on disk I/O.
-    pub(super) fn reload(&self, loaded: ReloadedAccess, config: &NodeConfig) -> (Credentials, Vec<String>) {
+    pub(super) fn reload(
+        &self,
+        loaded: ReloadedAccess,
+        config: &Configuration,
+    ) -> (Credentials, Vec<String>) {
         let now = certificate_time();
         let (tls, unusable) = self.tls.reload(&config.client_session(), now);
         let mut problems: Vec<String> =

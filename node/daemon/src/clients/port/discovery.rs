@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::ClientPort;
 use crate::clients::endpoint::ClientEndpoint;
-use crate::config::NodeConfig;
+use crate::config::Configuration;
 use crate::member::Member;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
@@ -123,7 +123,7 @@ pub(crate) async fn reply(
 }
 
 async fn advertise(
-    config: &NodeConfig,
+    config: &Configuration,
     clients: &ClientEndpoint,
     requester: Option<String>,
 ) -> Option<String> {
@@ -135,7 +135,7 @@ async fn advertise(
 /// Returns the endpoint at which other nodes reach this node's client port. If that port listens on all
 /// addresses, the host is the one at which they reach its cluster port: the host of `cluster.listen`, this
 /// node's entry in `cluster.peers`, or else the local address on the route to another node.
-fn advertised(config: &NodeConfig, bound: &[String], requester: Option<&String>) -> Option<String> {
+fn advertised(config: &Configuration, bound: &[String], requester: Option<&String>) -> Option<String> {
     let preferred = |endpoints: &[String]| -> Option<(String, String, u16)> {
         let rank = |protocol| PROTOCOLS.iter().position(|known| *known == protocol);
         let usable = endpoints.iter().filter_map(|text| parts(text)).filter(|found| rank(found.0).is_some());
@@ -216,7 +216,7 @@ mod tests {
             ("tcp/0.0.0.0:1", any, "", None, None),
             ("", any, "", None, None),
         ] {
-            let mut config = NodeConfig::default();
+            let mut config = Configuration::default();
             config.node.name = "n-1".to_owned();
             config.zenoh.listen = list(clients);
             (config.cluster.listen, config.cluster.peers) = (list(cluster), list(peers));
