@@ -26,6 +26,7 @@ impl<R: Runtime> Supervisor<R> {
         Box::pin(async move {
             let mut was_stalled = false;
             loop {
+                self.mst_router.beat(R::uptime());
                 R::sleep(if self.host.is_resting() { until_next_second::<R>() } else { ROUND }).await;
                 if self.vitals.lock().unpoisoned().begin_round(|node| self.links().epoch_of(PeerId(node.0))) {
                     self.probe();

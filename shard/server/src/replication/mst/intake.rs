@@ -12,10 +12,12 @@ use super::context::{MstContext, is_fatal};
 use super::router::Message;
 use super::table::Written;
 use super::{answer, message};
+use crate::Error;
 use crate::planted::{Bug, planted};
 use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
+use crate::state::Operation;
 
 /// Writes client commands until the queue is closed, `stop` is cancelled, or the data layer fails.
 pub(super) async fn write<R: Runtime>(
@@ -45,6 +47,12 @@ pub(super) async fn write<R: Runtime>(
             let now = writing.now::<R>(&mut table);
             // A hung disk may have held the table for a long time.
             taken.retain(|pending| !pending.waiter.is_gone());
+            if writing.router.was_just_paused(R::uptime()) && !writing.others().is_empty() {
+                let is_write = |it: &mut Pending| !matches!(it.command.operation, Operation::Upkeep(_));
+                for Pending { waiter, .. } in taken.extract_if(.., is_write) {
+                    waiter.answer(Err(Error::Busy("this node has just resumed after a pause")));
+                }
+            }
             let (given, waiters): (Vec<_>, Vec<_>) =
                 taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
             let written = now.and_then(|now| {

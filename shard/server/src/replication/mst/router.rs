@@ -15,6 +15,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
 use tokio::sync::mpsc;
 
+use super::pause::Pauses;
 use crate::replication::Room;
 use crate::{Error, Result};
 
@@ -56,6 +57,7 @@ pub struct MstRouter {
     avoided: RwLock<BTreeSet<NodeId>>,
     /// The replicas that cannot serve: one of a node, or all of them.
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
+    pauses: RwLock<Pauses>,
 }
 
 /// The group, target and sender of a message.
@@ -100,6 +102,7 @@ impl MstRouter {
             room: Room::default(),
             avoided: RwLock::default(),
             withdrawn: RwLock::default(),
+            pauses: RwLock::default(),
         })
     }
 
@@ -125,6 +128,15 @@ impl MstRouter {
     pub(crate) fn withdraw(&self, replicas: BTreeSet<(NodeId, Option<GroupId>)>) -> bool {
         let mut withdrawn = self.withdrawn.write().unpoisoned();
         std::mem::replace(&mut *withdrawn, replicas) != *withdrawn
+    }
+
+    /// Records that the process runs at this uptime. Once called, it must be called every second.
+    pub(crate) fn beat(&self, now: Duration) {
+        self.pauses.write().unpoisoned().beat(now);
+    }
+
+    pub(super) fn was_just_paused(&self, now: Duration) -> bool {
+        self.pauses.read().unpoisoned().is_recent(now)
     }
 
     pub(super) fn is_withdrawn(&self, node: NodeId, group: GroupId) -> bool {
