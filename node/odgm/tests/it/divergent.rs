@@ -89,7 +89,8 @@ async fn every_replica_of_a_raft_collection_answers_near_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_that_waited_in_a_frozen_node_undo_no_later_write() {
-    let (cluster, default) = (Cluster::start(&setup("mst")), collection("default"));
+    let (cluster, default) =
+        (Cluster::start(&setup("mst, capture: [{keys: 'captured/**'}]")), collection("default"));
     let frozen = cluster.await_serving("default");
     let stale = session(cluster[frozen].endpoint()).await;
     let put = async |object: &str| {
@@ -103,6 +104,10 @@ async fn writes_that_waited_in_a_frozen_node_undo_no_later_write() {
     until("another replica serves", || (0..3).any(|node| node != frozen && serves(&cluster, node)));
     stale.put("odgm/default/0/replaced", "old").await.unwrap();
     let _replies = stale.get("odgm/@cmd/default/0/deleted?op=put").payload("old").await.unwrap();
+    // These writes also wait for a captured sample.
+    for key in ["captured/sample", "odgm/default/0/sample", "odgm/default/0/replaced"] {
+        stale.put(key, "old").await.unwrap();
+    }
     for object in ["replaced", "deleted"] {
         client.put(&default, &key(object), Put::value("new"), None).await.unwrap();
     }
