@@ -95,11 +95,15 @@ pub enum Bug {
     SampleMatchesCommand,
     /// A replica orders captured samples and the changes of its leader by its own wall clock.
     SamplesByWallClock,
+    /// A follower's log time stays ahead of that of a leader that has restarted.
+    FollowerKeepsItsTime,
+    /// A leader's log time stays behind the wall clocks of the majority.
+    LeaderKeepsItsTime,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 45] = [
+    pub const ALL: [Bug; 47] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -145,6 +149,8 @@ impl Bug {
         Bug::CommandOvertakesSample,
         Bug::SampleMatchesCommand,
         Bug::SamplesByWallClock,
+        Bug::FollowerKeepsItsTime,
+        Bug::LeaderKeepsItsTime,
     ];
 
     /// Returns the command-line name of the bug.
@@ -195,6 +201,8 @@ impl Bug {
             Bug::CommandOvertakesSample => "command-overtakes-sample",
             Bug::SampleMatchesCommand => "sample-matches-command",
             Bug::SamplesByWallClock => "samples-by-wall-clock",
+            Bug::FollowerKeepsItsTime => "follower-keeps-its-time",
+            Bug::LeaderKeepsItsTime => "leader-keeps-its-time",
         }
     }
 

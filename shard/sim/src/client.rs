@@ -132,7 +132,7 @@ impl Client {
     }
 
     /// Puts a key that expires.
-    async fn put_for(&mut self, ttl: Duration, retry_timeout: Duration) -> Answer {
+    pub(crate) async fn put_for(&mut self, ttl: Duration, retry_timeout: Duration) -> Answer {
         self.count += 1;
         let (rid, began) = (format!("rid-{}-{}", self.number, self.count), world::now());
         let value = Value { payload: Bytes::from(rid.clone()), ..Value::default() };
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// Returns the key that is only ever put with a ttl.
-    fn lasting(&self) -> ObjectKey {
+    pub(crate) fn lasting(&self) -> ObjectKey {
         self.own_key("lasting")
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use odgm_shard_protocol::object::ReplicaId;
 use odgm_storage::composite::Damage;
 use odgm_transport::sim::{Faults, Scope};
 use openraft_rt::AsyncRuntime;
@@ -11,16 +12,19 @@ use openraft_rt::AsyncRuntime;
 use super::client::Client;
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
+use super::history::{Action, Answer};
+use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::samples::Sampler;
 use super::surroundings::name;
-use super::{damage, transfers};
+use super::{damage, transfers, world};
 
 /// The number of the client that publishes.
 const PUBLISHER: u64 = 2;
 const LATENCY: Duration = Duration::from_millis(20);
 /// Time after which earlier transfers and exchanges have ended.
 const CALM: Duration = Duration::from_secs(7);
+const HOUR_NS: i64 = 3_600_000_000_000;
 
 /// A scripted fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +47,10 @@ pub enum Scenario {
     LateSampleWithAFastClock,
     /// A follower whose clock is an hour ahead gets a sample and a later command in a snapshot, and then leads.
     SnapshotWithAFastClock,
+    /// After all clocks were set back, a replica restarts, leads, sets a TTL, and hands over to one that kept running.
+    RestartAfterClocksWereSetBack,
+    /// Like [`Scenario::RestartAfterClocksWereSetBack`], but only the clock of one restarted replica is behind.
+    RestartWithAnEarlyClock,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -67,6 +75,16 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         Scenario::RepairDuringATransfer => repair_during_transfers(cluster, &client).await,
         Scenario::LateSampleWithAFastClock => Sampler::new(cluster).before_a_fast_clock_leads(false).await,
         Scenario::SnapshotWithAFastClock => Sampler::new(cluster).before_a_fast_clock_leads(true).await,
+        Scenario::RestartAfterClocksWereSetBack => {
+            for offset in [HOUR_NS, 0] {
+                (1..=cluster.around.plan.nodes).for_each(|node| cluster.set_clock(node, offset));
+                SimulatedRuntime::sleep(CALM).await;
+                client.publish(None);
+                SimulatedRuntime::sleep(CALM).await;
+            }
+            lead_after_a_restart(cluster, client, 0).await;
+        }
+        Scenario::RestartWithAnEarlyClock => lead_after_a_restart(cluster, client, -HOUR_NS).await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::RebuildAfterAnUnsentWrite => {
             let Some((node, _)) = cluster.serving(1) else { return };
@@ -77,7 +95,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         }
         Scenario::RebuildWithAnEarlyClock | Scenario::LossyRebuildWithAnEarlyClock => {
             let Some((node, _)) = cluster.serving(1) else { return };
-            cluster.set_clock(node, -3_600_000_000_000);
+            cluster.set_clock(node, -HOUR_NS);
             damage::inflict(cluster, node, 1, Damage::Data);
             if scenario == Scenario::LossyRebuildWithAnEarlyClock {
                 lose_part(cluster, 0.15, CALM).await;
@@ -115,6 +133,34 @@ async fn repair_during_transfers(cluster: &Cluster, client: &Client) {
         join(transfers::transfer(cluster, 1, || drop(client.publish(None))), repair).await;
         slow_down(Duration::ZERO);
         SimulatedRuntime::sleep(CALM).await;
+    }
+}
+
+async fn lead_after_a_restart(cluster: &Cluster, mut client: Client, clock_offset: i64) {
+    let Some((leader, _)) = cluster.serving(1) else { return };
+    let others: Vec<u64> = (1..=cluster.around.plan.nodes).filter(|node| *node != leader).collect();
+    // The others elect a leader before they receive an entry with the current time.
+    let ways: Vec<_> = others.iter().flat_map(|other| [(leader, *other), (*other, leader)]).collect();
+    for other in &others {
+        cluster.crash(*other, Power::Kept, CALM * 2);
+    }
+    ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
+    cluster.set_clock(others[0], clock_offset);
+    SimulatedRuntime::sleep(CALM * 3).await;
+    cluster.unblock(&ways);
+    SimulatedRuntime::sleep(CALM).await;
+    let (object, ttl, began) = (client.lasting().object, CALM * 2, world::now());
+    client.put_for(ttl, CALM).await;
+    if let Some((_, running)) = cluster.serving(1) {
+        running.transfer(vec![ReplicaId(cluster.with_machine(leader, |node| node.replica))]).await;
+    }
+    for (after, exists) in [(ttl - Duration::from_secs(1), true), (ttl + Duration::from_secs(2), false)] {
+        SimulatedRuntime::sleep((began + after).saturating_sub(world::now())).await;
+        let read = client.decide(object.as_str(), &Action::Read).await;
+        if matches!(read, Some(Answer::Value { .. })) != exists {
+            let what = format!("a key with a TTL of {ttl:?} reads as {read:?} after {after:?}");
+            cluster.around.oracle.see(Spot { node: leader, group: 1 }, Seen::Stuck { what });
+        }
     }
 }
 

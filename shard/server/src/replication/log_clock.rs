@@ -8,7 +8,9 @@
 //! | steps ahead | steps with it; the step is recorded, so that older keys do not expire early |
 //! | is behind, because it was set back or another replica's was ahead | advances slightly slower than real time |
 //!
-//! Real time is the machine's uptime, including time spent suspended.
+//! Real time is the machine's uptime, including time spent suspended. While log time is ahead of the wall clock, a
+//! restart loses the downtime, so the clocks of two replicas can differ. A follower therefore
+//! [takes its leader's time](LogClock::align) even if that is earlier than its own.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -122,7 +124,7 @@ pub(crate) struct LogClock {
     slower: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// Log time, NTP64, at uptime `at`.
     log_time: u64,
@@ -130,13 +132,18 @@ struct State {
     /// Whether log time has matched a wall clock since startup. From then on, a gap is a step rather than
     /// time during which this replica was down or lagging.
     in_step: bool,
+    /// Whether log time was a step ahead of the wall clock, which has not overtaken it since.
+    was_ahead: bool,
+    /// How far [`LogClock::align`] has set the clock back, NTP64. The entries may just have been late, so making up
+    /// this time is not a step.
+    yielded: u64,
     steps: VecDeque<ClockStep>,
 }
 
 impl LogClock {
     /// Creates a clock from the log time stored in the replica's data at startup.
     pub(crate) fn new(log_time: u64, uptime: Duration, slower: u32) -> Self {
-        let state = State { log_time, at: uptime, in_step: false, steps: VecDeque::new() };
+        let state = State { log_time, at: uptime, ..State::default() };
         LogClock { state: Mutex::new(state), slower }
     }
 
@@ -144,8 +151,18 @@ impl LogClock {
     pub(crate) fn follow(&self, log_time: u64, wall: u64, uptime: Duration) {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
-        state.reach(log_time);
+        state.reach(log_time, wall);
         state.in_step |= log_time.abs_diff(wall) < STEP;
+    }
+
+    /// Sets the clock back to a new log time from another replica, but not behind the wall clock. Deadlines were
+    /// computed from that time, so they would pass early on a clock that is ahead of it.
+    pub(crate) fn align(&self, log_time: u64, wall: u64, uptime: Duration) {
+        let mut state = self.lock();
+        state.pass(wall, uptime, self.slower);
+        // Another thread may have read the clocks after the caller.
+        let since = ntp64(state.at - uptime);
+        state.go_back(log_time.max(wall).saturating_add(since));
     }
 
     /// Returns the current log time, NTP64. It is never behind `wall`, the reading of the authoritative wall
@@ -153,7 +170,7 @@ impl LogClock {
     pub(crate) fn read(&self, wall: u64, uptime: Duration) -> u64 {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
-        state.reach(wall);
+        state.reach(wall, wall);
         state.in_step = true;
         state.log_time
     }
@@ -196,17 +213,37 @@ impl State {
         self.at = self.at.max(uptime);
     }
 
-    fn reach(&mut self, time: u64) {
+    fn reach(&mut self, time: u64, wall: u64) {
+        self.was_ahead |= self.log_time.saturating_sub(wall) >= STEP;
         if time <= self.log_time {
             return;
         }
-        if self.in_step && time - self.log_time >= STEP {
+        let made_up = self.yielded.min(time - self.log_time);
+        self.yielded -= made_up;
+        // Only a step brings the wall clock to a time that was yielded.
+        if time.saturating_sub(wall) >= STEP {
+            self.log_time += made_up;
+        }
+        // A large step of the wall clock may end just ahead of log time.
+        let is_overtaken = time <= wall && std::mem::take(&mut self.was_ahead);
+        if self.in_step && (is_overtaken || time - self.log_time >= STEP) {
             if self.steps.len() == STEPS {
                 self.steps.pop_front();
             }
             self.steps.push_back(ClockStep { from: self.log_time, to: time });
         }
         self.log_time = time;
+    }
+
+    fn go_back(&mut self, time: u64) {
+        let Some(mut distance) = self.log_time.checked_sub(time) else { return };
+        // The leader has not taken these steps, or only in part.
+        for step in self.steps.iter_mut().rev().take_while(|step| step.to > time) {
+            let undone = distance.min(step.to - step.from);
+            (step.to, distance) = (step.to - undone, distance - undone);
+        }
+        self.steps.retain(|step| step.from < step.to);
+        (self.log_time, self.yielded) = (time, self.yielded.saturating_add(distance));
     }
 }
 
@@ -289,6 +326,50 @@ mod tests {
         clock.follow(NOW + HOUR, NOW + 2 * SECOND, up(2));
         let steps = clock.log_time(NOW + HOUR, up(2)).steps;
         assert_eq!(steps, [ClockStep { from: NOW + 2 * SECOND, to: NOW + HOUR }]);
+    }
+
+    /// Returns a clock that stayed an hour ahead when the wall clock was set back.
+    fn ahead() -> LogClock {
+        let clock = LogClock::new(0, up(0), u32::MAX);
+        clock.read(NOW + HOUR, up(0));
+        clock.read(NOW, up(0));
+        clock
+    }
+
+    #[test]
+    fn a_follower_goes_back_to_its_leader_and_catching_up_is_not_a_step() {
+        let (clock, wall) = (ahead(), NOW + 30 * SECOND);
+        clock.align(NOW + HOUR + 5 * SECOND, wall, up(30));
+        assert_eq!(clock.followed(wall, up(30)), LogTime::steady(NOW + HOUR + 5 * SECOND));
+        clock.follow(NOW + HOUR + 30 * SECOND, wall, up(30));
+        assert_eq!(clock.followed(wall, up(30)), LogTime::steady(NOW + HOUR + 30 * SECOND));
+    }
+
+    #[test]
+    fn a_late_entry_does_not_set_a_follower_behind_its_wall_clock() {
+        let clock = LogClock::new(NOW, up(0), 1024);
+        clock.align(NOW + SECOND, NOW + HOUR, up(3600));
+        assert_eq!(clock.followed(NOW + HOUR, up(3600)), LogTime::steady(NOW + HOUR));
+    }
+
+    #[test]
+    fn going_back_undoes_a_step_that_the_leader_did_not_take() {
+        let clock = LogClock::new(0, up(0), 1024);
+        clock.read(NOW, up(0));
+        clock.read(NOW + HOUR, up(0));
+        clock.align(NOW, NOW, up(0));
+        assert_eq!(clock.followed(NOW, up(0)), LogTime::steady(NOW));
+        clock.follow(NOW + HOUR, NOW, up(0));
+        assert_eq!(clock.followed(NOW, up(0)).steps, [ClockStep { from: NOW, to: NOW + HOUR }]);
+    }
+
+    #[test]
+    fn a_step_that_overtakes_log_time_is_recorded_however_little_it_adds() {
+        for added in [SECOND / 2, 25 * SECOND] {
+            let (clock, to) = (ahead(), NOW + HOUR + 30 * SECOND);
+            clock.align(to - added, NOW + 30 * SECOND, up(30));
+            assert_eq!(clock.log_time(to, up(30)).steps, [ClockStep { from: to - added, to }]);
+        }
     }
 
     #[test]

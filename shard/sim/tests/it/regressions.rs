@@ -158,3 +158,9 @@ fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
         finds_among(Bug::SamplesByWallClock, plans, Some(scenario), &["the newest write wins"]);
     }
 }
+
+#[test]
+fn a_ttl_from_a_restarted_leader_lasts_under_the_next_one() {
+    scripted(Bug::FollowerKeepsItsTime, Raft, Scenario::RestartAfterClocksWereSetBack, "progress");
+    scripted(Bug::LeaderKeepsItsTime, Raft, Scenario::RestartWithAnEarlyClock, "progress");
+}

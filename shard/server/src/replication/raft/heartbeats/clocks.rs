@@ -2,7 +2,8 @@
 //! follows them.
 //!
 //! A clock that is far ahead of the majority does not advance log time. Otherwise one node with a wrong clock
-//! would change the event and expiry times of the whole group, and log time never goes back.
+//! would change the event and expiry times of the whole group, and log time never goes back. A clock that is far
+//! behind the majority does not hold log time back, or its deadlines would pass early under the next leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -12,12 +13,13 @@ use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
+use crate::planted::{Bug, planted};
 use crate::replication::log_clock::{LogClock, LogTime};
 use crate::replication::raft::wire::encode::Malformed;
 use crate::replication::raft::wire::message;
 use crate::runtime::{Runtime, ntp64};
 
-/// How far ahead of the majority a leader's clock may be.
+/// How far a leader's clock may differ from the majority.
 const TOLERANCE: Duration = Duration::from_secs(1);
 /// While log time is ahead of the wall clocks, it runs slower by one part in this number. Keys expire
 /// correspondingly later.
@@ -56,16 +58,19 @@ impl<R: Runtime> VoterClocks<R> {
         }
     }
 
-    /// Records the log time of an applied entry.
-    pub(crate) fn applied(&self, log_time: u64) {
+    /// Records the log time of an applied entry, and whether another replica has just advanced it.
+    pub(crate) fn applied(&self, log_time: u64, is_from_leader: bool) {
         let (wall, uptime) = R::clocks();
+        if is_from_leader && !planted(Bug::FollowerKeepsItsTime) {
+            self.log.align(log_time, wall, uptime);
+        }
         self.log.follow(log_time, wall, uptime);
     }
 
     /// Returns the log time for a leader, or `None` until enough voters have been heard from.
     pub(crate) fn log_time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<LogTime> {
-        let (wall, uptime) = R::clocks();
-        Some(self.log.log_time(self.wall_time(wall, own, voters)?, uptime))
+        let (wall, uptime) = self.consult(own, voters)?;
+        Some(self.log.log_time(wall, uptime))
     }
 
     /// Returns the log time for a replica that is not the leader.
@@ -76,21 +81,26 @@ impl<R: Runtime> VoterClocks<R> {
 
     /// Returns the time for a command, NTP64: log time without its steps.
     pub(crate) fn time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
-        let (wall, uptime) = R::clocks();
-        Some(self.log.read(self.wall_time(wall, own, voters)?, uptime))
+        let (wall, uptime) = self.consult(own, voters)?;
+        Some(self.log.read(wall, uptime))
     }
 
-    /// Returns the local wall-clock time, capped at the tolerance ahead of a majority of the voters.
-    fn wall_time(&self, wall: u64, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
-        let heard = self.lock();
+    /// Returns the local wall-clock time, capped at the tolerance ahead of a majority of the voters, and the uptime.
+    /// If the local clock is far behind the majority, advances log time to theirs.
+    fn consult(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<(u64, Duration)> {
+        // In this order, a stall of the thread cannot make the other clocks appear to be ahead.
+        let (heard, now, (wall, uptime)) = (self.lock(), R::Instant::now(), R::clocks());
         let shows = |voter: u64| {
             if voter == own {
                 return wall;
             }
-            heard.get(&voter).map_or(0, |(then, at)| then.saturating_add(ntp64(at.elapsed())))
+            heard.get(&voter).map_or(0, |(then, at)| then.saturating_add(ntp64(now - *at)))
         };
-        let clocks: Vec<u64> = voters.map(shows).collect();
-        limited(wall, clocks)
+        let reached = reached(voters.map(shows).collect())?;
+        if reached.saturating_sub(wall) > ntp64(TOLERANCE) && !planted(Bug::LeaderKeepsItsTime) {
+            self.log.follow(reached, wall, uptime);
+        }
+        Some((capped(wall, reached), uptime))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, R::Instant)>> {
@@ -98,13 +108,14 @@ impl<R: Runtime> VoterClocks<R> {
     }
 }
 
-/// Caps `wall` at the time that a majority of the clocks has reached, plus the tolerance.
-fn limited(wall: u64, mut clocks: Vec<u64>) -> Option<u64> {
+/// Returns the time that a majority of the clocks has reached. An unknown clock is 0.
+fn reached(mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable_by(|one, other| other.cmp(one));
-    match clocks.get(clocks.len() / 2) {
-        None | Some(0) => None,
-        Some(reached) => Some(wall.min(reached.saturating_add(ntp64(TOLERANCE)))),
-    }
+    clocks.get(clocks.len() / 2).copied().filter(|reached| *reached > 0)
+}
+
+fn capped(wall: u64, reached: u64) -> u64 {
+    wall.min(reached.saturating_add(ntp64(TOLERANCE)))
 }
 
 #[cfg(test)]
@@ -112,6 +123,10 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1 << 32;
+
+    fn limited(wall: u64, clocks: Vec<u64>) -> Option<u64> {
+        Some(capped(wall, reached(clocks)?))
+    }
 
     #[test]
     fn a_clock_that_jumps_ahead_is_held_back_by_the_majority() {

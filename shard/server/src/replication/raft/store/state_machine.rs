@@ -172,9 +172,11 @@ impl<R: Runtime> StateMachine<R> {
         let Some(last) = entries.last() else { return Ok(()) };
         self.state.timeline.committed(last.log_id.index);
         let count = entries.len() as u64;
+        let is_own = responders.iter().any(Option::is_some);
         let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
         while responders.len() > 0 {
             let (state, undecoded) = (self.state.clone(), std::mem::take(&mut entries));
+            let before = state.log_time();
             let applied;
             (applied, inputs) = R::in_place(move || {
                 for entry in undecoded {
@@ -183,7 +185,7 @@ impl<R: Runtime> StateMachine<R> {
                 Ok::<_, io::Error>((state.apply(&mut inputs).map_err(io_error)?, inputs))
             })
             .await?;
-            self.clocks.applied(self.state.log_time());
+            self.clocks.applied(self.state.log_time(), !is_own && self.state.log_time() > before);
             if applied.outcomes.len() + inputs.len() != responders.len() {
                 return Err(io::Error::other(
                     "state machine returned the wrong number of outcomes for its entries",
@@ -284,6 +286,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, handle: SnapshotHandle) -> io::Result<()> {
         let (state, expected, now) = (self.state.clone(), meta.last_log_id, self.started.elapsed());
+        let before = state.log_time();
         let installed = R::blocking(move || {
             handle.install(&state.snapshots.data()).map_err(io_error)?;
             if planted(Bug::ForgetRequestIds) {
@@ -300,7 +303,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
             Ok(())
         })
         .await;
-        self.clocks.applied(self.state.log_time());
+        self.clocks.applied(self.state.log_time(), self.state.log_time() > before);
         *self.state.installed.lock().unpoisoned() = Some(R::uptime());
         installed
     }
