@@ -213,6 +213,12 @@ impl ZenohSession {
         }
     }
 
+    /// While `condition` is true, new connections of this session and its followers with peers and routers carry
+    /// nothing, each for up to 3 s. Only the first call has an effect.
+    pub fn hold_peers_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        self.links.hold_while(condition);
+    }
+
     /// Connects to an additional endpoint as soon as it is listening, and reconnects whenever the connection
     /// is lost.
     pub async fn dial(&self, endpoint: String) {

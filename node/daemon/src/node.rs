@@ -133,6 +133,10 @@ impl Node {
         let member = Arc::new(Member::new(config, links, nodes.id()));
         let context =
             Arc::new(NodeContext::new(member, stores, identity, port.endpoint(), promise.earlier())?);
+        let router = Arc::downgrade(&context.disk.mst_router);
+        nodes.hold_peers_while(move || {
+            router.upgrade().is_some_and(|router| router.is_draining(odgm_transport::uptime::now()))
+        });
         let tasks = Tasks::default();
         tasks.spawn(handler::serve(context.clone(), handler::receive(&context)));
         let is_announced = Arc::new(AtomicBool::new(false));

@@ -123,6 +123,11 @@ pub struct Replay {
     pub log_time: u64,
 }
 
+/// Returns the refusal of a [stale](ShardState::is_stale) write.
+pub(crate) fn just_resumed() -> crate::Error {
+    crate::Error::Busy("this node has just resumed after a pause")
+}
+
 /// One replica of a shard, of any kind.
 pub trait ShardState: Send + Sync + Debug {
     /// Proposes a command. Completes when the command is as durable as the kind guarantees and has been
@@ -152,6 +157,12 @@ pub trait ShardState: Send + Sync + Debug {
     /// Returns whether the replica must not answer clients, because its data is wrong or its disk is stalled. The
     /// status changes whenever this does.
     fn is_withdrawn(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a write that arrived at this uptime may have waited while the process was paused, and could
+    /// undo a later write of another replica.
+    fn is_stale(&self, _arrived: Duration) -> bool {
         false
     }
 

@@ -300,3 +300,19 @@ async fn a_new_follower_connection_survives_a_brief_loss_of_the_leading_one() {
     let is_gone = || seen.lock().expect("no holder panics").contains(&false);
     until("the second session has lost the peer too", is_gone).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_routes_nothing_to_a_new_peer_while_its_leader_holds_peers() {
+    let (nodes, clients, other) = (HeldPort::any(), HeldPort::any(), HeldPort::any());
+    let own = session("a0", &nodes, None).await;
+    let own_clients = session(&own.follower_id(), &clients, None).await;
+    own.lead(&own_clients);
+    let until = std::time::Instant::now() + Duration::from_secs(2);
+    let holds = move || std::time::Instant::now() < until;
+    own.hold_peers_while(holds);
+
+    let peer = session("b1", &other, Some(&clients)).await;
+    let _peer = serve(&peer, "peer");
+    answers(&own_clients, "peer").await;
+    assert!(!holds());
+}

@@ -9,7 +9,8 @@ use odgm_shard_client::{GridClient, Put};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Call;
 
-use crate::cut::are_equal;
+use crate::cut::{are_equal, serves};
+use crate::zenoh_client::{session, until_with};
 
 /// Timeout of a near read.
 const NEAR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,5 +84,40 @@ async fn every_replica_of_a_raft_collection_answers_near_reads() {
         let shows = async || near(node, "o").await.as_deref() == Some("1");
         eventually("each node shows it", shows).await;
     }
+    client.session().close().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_waited_in_a_frozen_node_undo_no_later_write() {
+    let (cluster, default) =
+        (Cluster::start(&setup("mst, capture: [{keys: 'captured/**'}]")), collection("default"));
+    let frozen = cluster.await_serving("default");
+    let stale = session(cluster[frozen].endpoint()).await;
+    let put = async |object: &str| {
+        let selector = format!("odgm/@cmd/default/0/{object}?op=put");
+        until_with(&stale, &selector, Some(b"1"), |answers| !answers.samples.is_empty()).await;
+    };
+    put("before").await;
+    let client = cluster[(frozen + 1) % 3].client().await;
+
+    cluster[frozen].freeze();
+    until("another replica serves", || (0..3).any(|node| node != frozen && serves(&cluster, node)));
+    stale.put("odgm/default/0/replaced", "old").await.unwrap();
+    let _replies = stale.get("odgm/@cmd/default/0/deleted?op=put").payload("old").await.unwrap();
+    // These writes also wait for a captured sample.
+    for key in ["captured/sample", "odgm/default/0/sample", "odgm/default/0/replaced"] {
+        stale.put(key, "old").await.unwrap();
+    }
+    for object in ["replaced", "deleted"] {
+        client.put(&default, &key(object), Put::value("new"), None).await.unwrap();
+    }
+    client.delete(&default, &key("deleted"), None, None).await.unwrap();
+    cluster[frozen].thaw();
+
+    // This follows the old writes on their connection.
+    put("after").await;
+    until("equal replicas", || are_equal(&cluster));
+    assert_eq!(near_of(&client, "replaced").await.as_deref(), Some("new"));
+    assert_eq!(near_of(&client, "deleted").await, None);
     client.session().close().unwrap();
 }

@@ -17,6 +17,7 @@ mod intake;
 mod item;
 mod message;
 mod options;
+mod pause;
 mod restored;
 mod router;
 mod shard;

@@ -20,6 +20,7 @@ use super::handler::{Finished, RequestHandler};
 use super::traffic::{Kind, Phase, Stopwatch};
 use super::wait::TimeLimits;
 use super::{quota, refusal};
+use crate::replication::just_resumed;
 use crate::runtime::Runtime;
 use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Upkeep};
 use crate::{Error, Result};
@@ -117,7 +118,12 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
     pub(super) async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
+        let arrived = R::uptime();
         let _in_flight = self.order.enter(&command.operation).await.map_err(refusal::of)?;
+        // The replica checks this too, but does not know how long the command has waited here.
+        if self.state.is_stale(arrived) {
+            return Err(refusal::of(just_resumed()));
+        }
         self.write_now(command).await
     }
 

@@ -1,5 +1,5 @@
 //! Drives the [`Vitals`](super::vitals::Vitals), and passes their result to the replicas. Nothing here waits for
-//! the disk or the network.
+//! the disk. Only a pause of the process causes a short wait for the network.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +24,9 @@ impl<R: Runtime> Supervisor<R> {
     /// Probes the disk and reports to the other nodes. Never completes.
     pub fn watch_disks(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut was_stalled = false;
+            let (mut was_stalled, mut peers) = (false, self.links().watch());
             loop {
+                self.mst_router.beat::<R>(&mut peers).await;
                 R::sleep(if self.host.is_resting() { until_next_second::<R>() } else { ROUND }).await;
                 if self.vitals.lock().unpoisoned().begin_round(|node| self.links().epoch_of(PeerId(node.0))) {
                     self.probe();

@@ -47,6 +47,11 @@ const JOIN_TIME: Duration = Duration::from_secs(1);
 const CLOSING: Duration = Duration::from_millis(50);
 /// Maximum time to wait for a link that joined too late to stop.
 const JOINED: Duration = Duration::from_secs(1);
+/// Maximum time for which a transport is [held](TransportGuard::hold_while). Shorter than the 5 s after which a peer
+/// closes a link that blocks it.
+const LONGEST_HOLD: Duration = Duration::from_secs(3);
+/// Interval between checks of whether a transport is still held.
+const HOLD_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The most recent transport with each peer, if still alive, and the time it was opened.
 type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
@@ -73,6 +78,7 @@ pub(crate) struct TransportGuard {
     followers: Arc<Followers>,
     /// The guard of the leading session, with whose transports these close.
     leader: OnceLock<(Follower, Weak<TransportGuard>)>,
+    holds: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
@@ -134,6 +140,22 @@ impl TransportGuard {
         led.push((peers, followers));
     }
 
+    /// See [`ZenohSession::hold_peers_while`](crate::zenoh::ZenohSession::hold_peers_while).
+    pub(crate) fn hold_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        self.holds.get_or_init(|| Box::new(condition));
+    }
+
+    /// Blocks while new transports are held. zenoh meanwhile sends keep-alives over the transport, but does not read
+    /// from it or route to it.
+    fn hold(&self) {
+        let leader = self.leader.get().and_then(|(_, leader)| leader.upgrade());
+        let Some(holds) = leader.as_deref().unwrap_or(self).holds.get() else { return };
+        let began = Instant::now();
+        while holds() && began.elapsed() < LONGEST_HOLD {
+            tokio::task::block_in_place(|| std::thread::sleep(HOLD_INTERVAL));
+        }
+    }
+
     /// Closes the transport with the given peer.
     pub(crate) async fn end_with(&self, id: u128) {
         if let Some((_, transport, _)) = standing(&self.last, id) {
@@ -177,8 +199,12 @@ impl TransportEventHandler for TransportGuard {
             // zenoh opens a second transport with a peer only if the first one is not registered.
             tokio::spawn(async move { end(&unregistered).await });
         }
+        let tenure = self.succession.begin(&peer);
+        if tenure.refusal.is_none() && peer.whatami != WhatAmI::Client {
+            self.hold();
+        }
         let watched = Watched {
-            tenure: self.succession.begin(&peer),
+            tenure,
             is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
             closed: CancellationToken::new(),
             id: number(&peer.zid),

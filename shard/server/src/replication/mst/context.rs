@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
@@ -104,6 +105,16 @@ impl MstContext {
             .filter(|record| record.replica != self.me)
             .copied()
             .collect()
+    }
+
+    /// Returns whether it is still unknown if another replica has served during a pause of this process.
+    pub(super) fn is_resuming(&self, now: Duration) -> bool {
+        self.router.pauses().is_overdue(now) && !self.others().is_empty()
+    }
+
+    /// Returns whether a write that was read at this uptime could undo a later write of another replica.
+    pub(super) fn is_stale(&self, arrived: Duration) -> bool {
+        self.router.pauses().is_stale(arrived) && !self.others().is_empty()
     }
 
     pub(super) fn policy(&self) -> ExchangePolicy {

@@ -9,13 +9,16 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::context::{MstContext, is_fatal};
+use super::pause::DRAIN_STEP;
 use super::router::Message;
 use super::table::Written;
 use super::{answer, message};
 use crate::planted::{Bug, planted};
+use crate::replication::just_resumed;
 use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
+use crate::state::Operation;
 
 /// Writes client commands until the queue is closed, `stop` is cancelled, or the data layer fails.
 pub(super) async fn write<R: Runtime>(
@@ -29,6 +32,9 @@ pub(super) async fn write<R: Runtime>(
         let taken = commands.recv_many(&mut batch, context.options.writes.batch_commands);
         if stop.run_until_cancelled(taken).await.unwrap_or(0) == 0 {
             break;
+        }
+        while context.is_resuming(R::uptime()) && !stop.is_cancelled() {
+            R::sleep(DRAIN_STEP).await;
         }
         batch.retain(|pending| !pending.waiter.is_gone());
         if batch.is_empty() {
@@ -45,6 +51,12 @@ pub(super) async fn write<R: Runtime>(
             let now = writing.now::<R>(&mut table);
             // A hung disk may have held the table for a long time.
             taken.retain(|pending| !pending.waiter.is_gone());
+            if writing.is_resuming(R::uptime()) || writing.is_stale(uptime) {
+                let is_write = |it: &mut Pending| !matches!(it.command.operation, Operation::Upkeep(_));
+                for Pending { waiter, .. } in taken.extract_if(.., is_write) {
+                    waiter.answer(Err(just_resumed()));
+                }
+            }
             let (given, waiters): (Vec<_>, Vec<_>) =
                 taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
             let written = now.and_then(|now| {

@@ -269,6 +269,10 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.status.clone()
     }
 
+    fn is_stale(&self, arrived: Duration) -> bool {
+        self.context.is_stale(arrived)
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { linearizable: false, object_numbers: false, maintained_by: MaintainedBy::EachReplica }
     }
