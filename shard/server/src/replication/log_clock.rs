@@ -28,6 +28,8 @@ const STEP: u64 = 1 << 32;
 /// Number of steps that are remembered. Keys written before a forgotten step may expire early by the size of
 /// that step.
 const STEPS: usize = 16;
+/// Two log clocks drift apart by less than one part in this number.
+const DRIFT: u32 = 512;
 
 /// A forward jump of log time without elapsed real time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,9 +131,12 @@ struct State {
     /// Log time, NTP64, at uptime `at`.
     log_time: u64,
     at: Duration,
-    /// Whether log time has matched a wall clock since startup. From then on, a gap is a step rather than
-    /// time during which this replica was down or lagging.
+    /// Whether log time has matched a wall clock or a running leader since startup. From then on, a gap is a step
+    /// rather than time during which this replica was down or lagging.
     in_step: bool,
+    has_caught_up: bool,
+    /// The term and the uptime of the last [`LogClock::align`].
+    aligned: Option<(u64, Duration)>,
     /// Whether log time was a step ahead of the wall clock, which has not overtaken it since.
     was_ahead: bool,
     /// How far [`LogClock::align`] has set the clock back, NTP64. The entries may just have been late, so making up
@@ -155,14 +160,26 @@ impl LogClock {
         state.in_step |= log_time.abs_diff(wall) < STEP;
     }
 
-    /// Sets the clock back to a new log time from another replica, but not behind the wall clock. Deadlines were
-    /// computed from that time, so they would pass early on a clock that is ahead of it.
-    pub(crate) fn align(&self, log_time: u64, wall: u64, uptime: Duration) {
+    /// Adopts a new log time from the leader of a term, if the term is known. Deadlines were computed from that time,
+    /// so they would pass early on a clock that is ahead of it. The clock therefore goes back, but not behind the wall
+    /// clock. Within a term it only corrects drift, because a larger difference means that the entry is late.
+    pub(crate) fn align(&self, log_time: u64, term: Option<u64>, wall: u64, uptime: Duration) {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
         // Another thread may have read the clocks after the caller.
-        let since = ntp64(state.at - uptime);
-        state.go_back(log_time.max(wall).saturating_add(since));
+        let mut time = log_time.max(wall).saturating_add(ntp64(state.at - uptime));
+        if let Some((_, then)) = state.aligned.filter(|(known, _)| Some(*known) == term) {
+            time = time.max(state.log_time.saturating_sub(ntp64(uptime.saturating_sub(then) / DRIFT)));
+        }
+        state.aligned = term.map(|term| (term, uptime));
+        state.go_back(time);
+        state.reach(log_time, wall);
+        state.in_step |= state.has_caught_up && log_time > wall;
+    }
+
+    /// Records that the replica has applied all entries that were written before it started.
+    pub(crate) fn catch_up(&self) {
+        self.lock().has_caught_up = true;
     }
 
     /// Returns the current log time, NTP64. It is never behind `wall`, the reading of the authoritative wall
@@ -339,7 +356,7 @@ mod tests {
     #[test]
     fn a_follower_goes_back_to_its_leader_and_catching_up_is_not_a_step() {
         let (clock, wall) = (ahead(), NOW + 30 * SECOND);
-        clock.align(NOW + HOUR + 5 * SECOND, wall, up(30));
+        clock.align(NOW + HOUR + 5 * SECOND, Some(2), wall, up(30));
         assert_eq!(clock.followed(wall, up(30)), LogTime::steady(NOW + HOUR + 5 * SECOND));
         clock.follow(NOW + HOUR + 30 * SECOND, wall, up(30));
         assert_eq!(clock.followed(wall, up(30)), LogTime::steady(NOW + HOUR + 30 * SECOND));
@@ -348,8 +365,28 @@ mod tests {
     #[test]
     fn a_late_entry_does_not_set_a_follower_behind_its_wall_clock() {
         let clock = LogClock::new(NOW, up(0), 1024);
-        clock.align(NOW + SECOND, NOW + HOUR, up(3600));
+        clock.align(NOW + SECOND, Some(2), NOW + HOUR, up(3600));
         assert_eq!(clock.followed(NOW + HOUR, up(3600)), LogTime::steady(NOW + HOUR));
+    }
+
+    #[test]
+    fn a_late_entry_of_the_same_term_only_corrects_drift() {
+        let (clock, wall) = (ahead(), NOW + 512 * SECOND);
+        clock.align(NOW + HOUR, Some(2), NOW, up(0));
+        clock.align(NOW + HOUR + SECOND, Some(2), wall, up(512));
+        assert!((510.9..=511.0).contains(&seconds(clock.read(wall, up(512)), NOW + HOUR)));
+    }
+
+    #[test]
+    fn a_follower_that_started_behind_sees_the_correction_unless_it_has_only_old_entries() {
+        for (has_caught_up, steps) in [(true, 1), (false, 0)] {
+            let clock = LogClock::new(NOW, up(0), 1024);
+            if has_caught_up {
+                clock.catch_up();
+            }
+            clock.align(NOW + 9 * SECOND, Some(2), NOW - HOUR, up(1));
+            assert_eq!(clock.log_time(NOW + HOUR, up(2)).steps.len(), steps);
+        }
     }
 
     #[test]
@@ -357,7 +394,7 @@ mod tests {
         let clock = LogClock::new(0, up(0), 1024);
         clock.read(NOW, up(0));
         clock.read(NOW + HOUR, up(0));
-        clock.align(NOW, NOW, up(0));
+        clock.align(NOW, Some(2), NOW, up(0));
         assert_eq!(clock.followed(NOW, up(0)), LogTime::steady(NOW));
         clock.follow(NOW + HOUR, NOW, up(0));
         assert_eq!(clock.followed(NOW, up(0)).steps, [ClockStep { from: NOW, to: NOW + HOUR }]);
@@ -367,7 +404,7 @@ mod tests {
     fn a_step_that_overtakes_log_time_is_recorded_however_little_it_adds() {
         for added in [SECOND / 2, 25 * SECOND] {
             let (clock, to) = (ahead(), NOW + HOUR + 30 * SECOND);
-            clock.align(to - added, NOW + 30 * SECOND, up(30));
+            clock.align(to - added, Some(2), NOW + 30 * SECOND, up(30));
             assert_eq!(clock.log_time(to, up(30)).steps, [ClockStep { from: to - added, to }]);
         }
     }

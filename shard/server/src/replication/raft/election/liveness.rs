@@ -177,6 +177,9 @@ impl<R: Runtime> Liveness<R> {
             }
             _ => RaftRole::NoLeader { is_voter },
         };
+        if matches!(role, RaftRole::Follower { has_caught_up: true, .. }) {
+            self.clocks.catch_up();
+        }
         let mut state = self.lock();
         state.members = members.clone();
         let before = std::mem::replace(&mut state.role, role);

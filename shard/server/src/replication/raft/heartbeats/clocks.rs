@@ -58,12 +58,22 @@ impl<R: Runtime> VoterClocks<R> {
         }
     }
 
-    /// Records the log time of an applied entry, and whether another replica has just advanced it.
-    pub(crate) fn applied(&self, log_time: u64, is_from_leader: bool) {
+    /// See [`LogClock::align`].
+    pub(crate) fn align(&self, log_time: u64, term: Option<u64>) {
         let (wall, uptime) = R::clocks();
-        if is_from_leader && !planted(Bug::FollowerKeepsItsTime) {
-            self.log.align(log_time, wall, uptime);
+        if !planted(Bug::FollowerKeepsItsTime) {
+            self.log.align(log_time, term, wall, uptime);
         }
+    }
+
+    /// See [`LogClock::catch_up`].
+    pub(crate) fn catch_up(&self) {
+        self.log.catch_up();
+    }
+
+    /// Records the log time of an applied entry.
+    pub(crate) fn applied(&self, log_time: u64) {
+        let (wall, uptime) = R::clocks();
         self.log.follow(log_time, wall, uptime);
     }
 
@@ -85,7 +95,7 @@ impl<R: Runtime> VoterClocks<R> {
         Some(self.log.read(wall, uptime))
     }
 
-    /// Returns the local wall-clock time, capped at the tolerance ahead of a majority of the voters, and the uptime.
+    /// Returns the local wall-clock time, or that of a majority of the voters if it is far ahead, and the uptime.
     /// If the local clock is far behind the majority, advances log time to theirs.
     fn consult(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<(u64, Duration)> {
         // In this order, a stall of the thread cannot make the other clocks appear to be ahead.
@@ -114,8 +124,9 @@ fn reached(mut clocks: Vec<u64>) -> Option<u64> {
     clocks.get(clocks.len() / 2).copied().filter(|reached| *reached > 0)
 }
 
+/// A clock beyond the tolerance does not count at all, or its step would shorten every TTL by the tolerance.
 fn capped(wall: u64, reached: u64) -> u64 {
-    wall.min(reached.saturating_add(ntp64(TOLERANCE)))
+    if wall.saturating_sub(reached) > ntp64(TOLERANCE) { reached } else { wall }
 }
 
 #[cfg(test)]
@@ -130,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_jumps_ahead_is_held_back_by_the_majority() {
-        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 100 * SECOND, 99 * SECOND]), Some(101 * SECOND));
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 100 * SECOND, 99 * SECOND]), Some(100 * SECOND));
         // Two of three agree.
         assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 499 * SECOND, 99 * SECOND]), Some(500 * SECOND));
     }

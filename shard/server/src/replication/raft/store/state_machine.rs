@@ -172,7 +172,7 @@ impl<R: Runtime> StateMachine<R> {
         let Some(last) = entries.last() else { return Ok(()) };
         self.state.timeline.committed(last.log_id.index);
         let count = entries.len() as u64;
-        let is_own = responders.iter().any(Option::is_some);
+        let (term, is_own) = (position(&last.log_id).term, responders.iter().any(Option::is_some));
         let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
         while responders.len() > 0 {
             let (state, undecoded) = (self.state.clone(), std::mem::take(&mut entries));
@@ -185,7 +185,10 @@ impl<R: Runtime> StateMachine<R> {
                 Ok::<_, io::Error>((state.apply(&mut inputs).map_err(io_error)?, inputs))
             })
             .await?;
-            self.clocks.applied(self.state.log_time(), !is_own && self.state.log_time() > before);
+            if !is_own && self.state.log_time() > before {
+                self.clocks.align(self.state.log_time(), Some(term));
+            }
+            self.clocks.applied(self.state.log_time());
             if applied.outcomes.len() + inputs.len() != responders.len() {
                 return Err(io::Error::other(
                     "state machine returned the wrong number of outcomes for its entries",
@@ -205,7 +208,7 @@ impl<R: Runtime> StateMachine<R> {
     }
 }
 
-/// Entries that are applied together.
+/// Entries of one term that are applied together.
 struct Chunk<R: Runtime> {
     entries: Vec<Entry>,
     responders: Vec<Option<openraft::storage::ApplyResponder<Types<R>>>>,
@@ -245,6 +248,9 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
     {
         let mut chunk = Chunk::<R>::default();
         while let Some((entry, responder)) = entries.try_next().await? {
+            if chunk.entries.last().is_some_and(|last| last.log_id.leader_id != entry.log_id.leader_id) {
+                self.apply_chunk(&mut chunk).await?;
+            }
             let mut marker = None;
             if let EntryPayload::Normal(payload) = &entry.payload {
                 chunk.bytes += payload.0.len();
@@ -303,7 +309,10 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
             Ok(())
         })
         .await;
-        self.clocks.applied(self.state.log_time(), self.state.log_time() > before);
+        if self.state.log_time() > before {
+            self.clocks.align(self.state.log_time(), None);
+        }
+        self.clocks.applied(self.state.log_time());
         *self.state.installed.lock().unpoisoned() = Some(R::uptime());
         installed
     }
