@@ -99,11 +99,13 @@ pub enum Bug {
     FollowerKeepsItsTime,
     /// A leader's log time stays behind the wall clocks of the majority.
     LeaderKeepsItsTime,
+    /// A restarted replica ignores the changes of its captured samples until its status shows that it follows.
+    FollowByStatus,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 47] = [
+    pub const ALL: [Bug; 48] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -151,6 +153,7 @@ impl Bug {
         Bug::SamplesByWallClock,
         Bug::FollowerKeepsItsTime,
         Bug::LeaderKeepsItsTime,
+        Bug::FollowByStatus,
     ];
 
     /// Returns the command-line name of the bug.
@@ -203,6 +206,7 @@ impl Bug {
             Bug::SamplesByWallClock => "samples-by-wall-clock",
             Bug::FollowerKeepsItsTime => "follower-keeps-its-time",
             Bug::LeaderKeepsItsTime => "leader-keeps-its-time",
+            Bug::FollowByStatus => "follow-by-status",
         }
     }
 

@@ -117,6 +117,8 @@ pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
 pub struct Replay {
     /// Whether it has applied everything that was committed before it started.
     pub has_caught_up: bool,
+    /// Whether it receives commits from a leader. Its status may show this only after it has applied them.
+    pub is_following: bool,
     /// The uptime at which it last installed a snapshot, whose changes no [`ChangeSink`] receives.
     pub snapshot_installed: Option<Duration>,
     /// The log time of its data, NTP64.

@@ -141,6 +141,26 @@ impl Sampler {
         self.check().await;
     }
 
+    /// Sends a sample and a command while the former leader, restarted with its clock ahead, reaches only clients.
+    pub(super) async fn before_a_fast_clock_catches_up(mut self) {
+        let (cluster, object) = (self.client.cluster.clone(), self.object("door", 0));
+        let Some((node, _)) = cluster.serving(1) else { return };
+        cluster.crash(node, Power::Kept, Duration::from_secs(1));
+        cluster.set_clock(node, 3_600_000_000_000);
+        for other in (1..=cluster.around.plan.nodes).filter(|other| *other != node) {
+            cluster.block(other, node);
+        }
+        SimulatedRuntime::sleep(CALM).await;
+        self.publish(&object, Some("open"));
+        self.command(&object, Some("shut")).await;
+        cluster.heal();
+        SimulatedRuntime::sleep(CALM / 2).await;
+        let Some((_, running)) = cluster.serving(1) else { return };
+        running.transfer(vec![ReplicaId(cluster.with_machine(node, |node| node.replica))]).await;
+        SimulatedRuntime::sleep(CALM).await;
+        self.check().await;
+    }
+
     async fn check(&self) {
         for (object, expected) in &self.expected {
             let Some(found) = self.read(object).await else { continue };

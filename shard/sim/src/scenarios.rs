@@ -51,6 +51,8 @@ pub enum Scenario {
     RestartAfterClocksWereSetBack,
     /// Like [`Scenario::RestartAfterClocksWereSetBack`], but only the clock of one restarted replica is behind.
     RestartWithAnEarlyClock,
+    /// The leader restarts with its clock an hour ahead, receives a sample before it hears its successor, and leads again.
+    RestartWithAFastClock,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -85,6 +87,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
             lead_after_a_restart(cluster, client, 0).await;
         }
         Scenario::RestartWithAnEarlyClock => lead_after_a_restart(cluster, client, -HOUR_NS).await,
+        Scenario::RestartWithAFastClock => Sampler::new(cluster).before_a_fast_clock_catches_up().await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::RebuildAfterAnUnsentWrite => {
             let Some((node, _)) = cluster.serving(1) else { return };

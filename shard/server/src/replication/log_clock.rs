@@ -10,7 +10,7 @@
 //!
 //! Real time is the machine's uptime, including time spent suspended. While log time is ahead of the wall clock, a
 //! restart loses the downtime, so the clocks of two replicas can differ. A follower therefore
-//! [takes its leader's time](LogClock::align) even if that is earlier than its own.
+//! takes the time of its leader even if that is earlier than its own.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};

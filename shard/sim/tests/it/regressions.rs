@@ -148,14 +148,18 @@ fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
 
 #[test]
 fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
-    for scenario in [Scenario::LateSampleWithAFastClock, Scenario::SnapshotWithAFastClock] {
-        let plans = (1..=10).map(|seed| Plan {
+    for (bug, scenario, first) in [
+        (Bug::SamplesByWallClock, Scenario::LateSampleWithAFastClock, 1),
+        (Bug::SamplesByWallClock, Scenario::SnapshotWithAFastClock, 1),
+        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 30),
+    ] {
+        let plans = (first..first + 200).map(|seed| Plan {
             faults: vec![Kind::SlowTransfer],
             nodes: 3,
             shards: 1,
             ..Plan::of(seed, None)
         });
-        finds_among(Bug::SamplesByWallClock, plans, Some(scenario), &["the newest write wins"]);
+        finds_among(bug, plans, Some(scenario), &["the newest write wins"]);
     }
 }
 

@@ -24,6 +24,7 @@ use super::repair::incomplete::Recovery;
 use super::store::compaction;
 use super::store::state_machine::{Raft, ReplicaState};
 use super::{RaftRouter, RaftShardOptions, reads};
+use crate::planted::{Bug, planted};
 use crate::replication::queue::{self, Queue};
 use crate::replication::timeline::Timeline;
 use crate::replication::{Capabilities, LogTime, MaintainedBy, Replay, Role, ShardState, ShardStatus};
@@ -296,7 +297,13 @@ impl<R: Runtime> ShardState for RaftShard<R> {
 
     fn replay(&self) -> Option<Replay> {
         let snapshot_installed = *self.state.installed.lock().unpoisoned();
+        let is_following = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.cluster_committed.is_some() && metrics.current_leader.is_some_and(|id| id != metrics.id)
+        };
         Some(Replay {
+            is_following: is_following && !planted(Bug::FollowByStatus),
             has_caught_up: self.has_caught_up(),
             snapshot_installed,
             log_time: self.state.log_time(),

@@ -323,7 +323,8 @@ impl CaptureInbox {
         // old, so a follower takes all for the keys whose samples it holds.
         let began = wall.saturating_sub(ntp64(now.saturating_sub(received.began)));
         let since = if replay.has_caught_up { 0 } else { began };
-        let has_followed = is_marked && (role == Role::Following || received.has_followed);
+        let has_followed =
+            is_marked && (role == Role::Following || replay.is_following || received.has_followed);
         let is_held = |key| received.backlog.delays(&[held_key(key)], Number::MAX);
         let recent = changes
             .iter()
