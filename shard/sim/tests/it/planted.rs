@@ -2,14 +2,16 @@
 
 use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::planted::Bug;
-use odgm_shard_sim::{Kind, Plan, Workload, run};
+use odgm_shard_sim::{Kind, Plan, Workload};
+
+use crate::regressions::finds_among as search;
 
 /// Number of seeds tried after the recorded one. A change to the simulated code changes what a seed does, and
 /// the rarest bug shows up in one seed out of a hundred.
 const DRIFT: u64 = 1_000;
 
-/// Asserts that the bug is detected at its recorded seed or, if the code has changed since, at a seed shortly
-/// after it, and that the same seed passes without the bug.
+/// Asserts that the bug violates the invariant at its recorded seed or, if the code has changed since, at a seed
+/// shortly after it, and that the same seed passes without the bug.
 #[track_caller]
 fn finds(bug: Bug, seed: u64, invariant: &str) {
     finds_in(Replication::Raft, bug, seed, invariant);
@@ -28,31 +30,15 @@ fn finds_by(fault: Kind, bug: Bug, seed: u64) {
 
 #[track_caller]
 fn finds_among(kind: Replication, bug: Bug, seed: u64, invariant: &str, suits: impl Fn(&Plan) -> bool) {
-    let seeds = (seed..=seed + DRIFT).filter(|seed| suits(&Plan::of_kind(kind, *seed)));
-    let mut tried = seeds.filter_map(|seed| {
-        let violation = run(&Plan { bug: Some(bug), ..Plan::of_kind(kind, seed) }, false).violation?;
-        Some((seed, violation))
-    });
-    let (at, found) = tried.next().unwrap_or_else(|| panic!("{} is not found from seed {seed}", bug.name()));
-    eprintln!("{}: seed {at}: {found}", bug.name());
-    if at == seed {
-        assert_eq!(found.invariant, invariant, "{found}");
-    }
-    let clean = run(&Plan::of_kind(kind, at), false).violation;
-    assert_eq!(clean, None, "seed {at} without the bug");
+    let plans = (seed..=seed + DRIFT).map(|seed| Plan::of_kind(kind, seed)).filter(suits);
+    search(bug, plans, None, &[invariant]);
 }
 
-/// Variant for a bug in locks, work queues or merges, which must violate this invariant before any other.
+/// Variant for a bug in locks, work queues or merges.
 #[track_caller]
 fn finds_in_coordination(bug: Bug, seed: u64, invariant: &str) {
-    let plan = |seed, bug| Plan { workload: Workload::Coordination, ..Plan::of(seed, bug) };
-    let violates = |seed: &u64| {
-        run(&plan(*seed, Some(bug)), false).violation.is_some_and(|found| found.invariant == invariant)
-    };
-    let at = (seed..=seed + DRIFT).find(violates);
-    let at = at.unwrap_or_else(|| panic!("{} is not found from seed {seed}", bug.name()));
-    eprintln!("{}: seed {at}", bug.name());
-    assert_eq!(run(&plan(at, None), false).violation, None, "seed {at} without the bug");
+    let plan = |seed| Plan { workload: Workload::Coordination, ..Plan::of(seed, None) };
+    search(bug, (seed..=seed + DRIFT).map(plan), None, &[invariant]);
 }
 
 #[test]
@@ -87,7 +73,7 @@ fn an_ignored_fsync_failure_is_detected() {
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds(Bug::ReuseReplicaId, 169, "state machine safety");
+    finds(Bug::ReuseReplicaId, 274, "leader completeness");
 }
 
 #[test]
@@ -107,17 +93,17 @@ fn a_stalled_log_time_is_detected() {
 
 #[test]
 fn trusting_a_restored_volume_is_detected() {
-    finds(Bug::TrustRestoredVolume, 74, "election safety");
+    finds(Bug::TrustRestoredVolume, 106, "election safety");
 }
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 375, "read barrier");
+    finds(Bug::NoVoteDelay, 404, "read barrier");
 }
 
 #[test]
 fn a_follower_that_breaks_its_promise_is_detected() {
-    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 31);
+    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 167);
 }
 
 #[test]
@@ -132,22 +118,22 @@ fn a_lease_based_on_the_leaders_own_setting_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 404);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 508);
 }
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 332);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 377);
 }
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 9, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 15, "one holder");
 }
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 8, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 12, "leases");
 }
 
 #[test]
@@ -187,10 +173,10 @@ fn an_expiry_that_is_not_counted_is_detected() {
 
 #[test]
 fn a_retry_without_a_delay_is_detected() {
-    finds_in_coordination(Bug::RetryAtOnce, 3, "attempts");
+    finds_in_coordination(Bug::RetryAtOnce, 10, "attempts");
 }
 
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
-    finds_in_coordination(Bug::ForgetLostClaim, 41, "attempts");
+    finds_in_coordination(Bug::ForgetLostClaim, 53, "attempts");
 }

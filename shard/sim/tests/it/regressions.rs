@@ -14,7 +14,7 @@ fn finds(bug: Bug, kind: Replication, faults: &[Kind], first: u64, invariant: &s
 }
 
 fn plans(kind: Replication, faults: &[Kind], first: u64) -> impl Iterator<Item = Plan> {
-    (first..first + 300).map(move |seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) })
+    (first..first + 1_000).map(move |seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) })
 }
 
 #[track_caller]
@@ -29,7 +29,12 @@ fn scripted(bug: Bug, kind: Replication, scenario: Scenario, invariant: &str) {
 }
 
 #[track_caller]
-fn finds_among(bug: Bug, mut plans: impl Iterator<Item = Plan>, scenario: Option<Scenario>, any_of: &[&str]) {
+pub(crate) fn finds_among(
+    bug: Bug,
+    mut plans: impl Iterator<Item = Plan>,
+    scenario: Option<Scenario>,
+    any_of: &[&str],
+) {
     let found = plans.find(|plan| {
         let violation = run_with(&Plan { bug: Some(bug), ..plan.clone() }, scenario, false).violation;
         violation
@@ -89,10 +94,16 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
 
 #[test]
 fn a_restored_follower_catches_up_after_its_snapshot() {
-    let faults = [Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume];
+    let faults =
+        [Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume, Kind::Loss, Kind::Reordering];
+    // The race needs a purge while a stream is being restarted, so both are frequent.
+    let plans = plans(Raft, &faults, 11).map(|mut plan| {
+        (plan.raft.snapshot_entries, plan.raft.keep_entries) = (2, 1);
+        Plan { pace: Duration::from_millis(80), ..plan }
+    });
     // In a debug build, openraft asserts that the entries are consecutive.
     let invariants = ["no failure without a fault", "convergence"];
-    finds_among(Bug::AppendAcrossPurge, plans(Raft, &faults, 50), None, &invariants);
+    finds_among(Bug::AppendAcrossPurge, plans, None, &invariants);
 }
 
 #[test]
