@@ -147,6 +147,7 @@ impl TransportGuard {
 
     /// Blocks while new transports are held. zenoh meanwhile sends keep-alives over the transport, but does not read
     /// from it or route to it.
+    #[expect(clippy::disallowed_methods, reason = "zenoh's callback is synchronous, and the wait is bounded")]
     fn hold(&self) {
         let leader = self.leader.get().and_then(|(_, leader)| leader.upgrade());
         let Some(holds) = leader.as_deref().unwrap_or(self).holds.get() else { return };
