@@ -18,6 +18,8 @@ const UNNOTICED_STEP: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct ClockFaults {
     drifts: bool,
+    /// Whether a leader's uptime may stand still. It then sees the pause as a forward step.
+    pauses: bool,
     has_stepped: bool,
     has_restarted: bool,
     /// The node and group of each replica that has started.
@@ -26,7 +28,8 @@ pub(crate) struct ClockFaults {
 
 impl ClockFaults {
     pub(super) fn of(plan: &Plan) -> Self {
-        ClockFaults { drifts: plan.faults.contains(&Kind::ClockDrift), ..ClockFaults::default() }
+        let pauses = plan.faults.contains(&Kind::Suspend) && plan.suspend_stops_uptime();
+        ClockFaults { drifts: plan.faults.contains(&Kind::ClockDrift), pauses, ..ClockFaults::default() }
     }
 
     pub(super) fn started(&mut self, node: u64, group: u64) {
@@ -48,6 +51,6 @@ impl ClockFaults {
 
     /// Returns how early a waiter may lose its place now, or `None` if there is no bound: places ignore steps.
     pub(super) fn early_loss_of_place(&self) -> Option<Duration> {
-        self.early_expiry().filter(|_| !self.has_stepped)
+        self.early_expiry().filter(|_| !self.has_stepped && !self.pauses)
     }
 }

@@ -4,8 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_server::cluster::Replication;
-use odgm_shard_server::replication::raft::ReadMode;
 use openraft_rt::AsyncRuntime;
 
 use super::cluster::Cluster;
@@ -64,8 +62,7 @@ pub(super) async fn suspend(cluster: &Arc<Cluster>, until: Duration) {
     pass(0, 30, until).await;
     let life = cluster.with_node(leader, |node| node.process.as_ref().map(|process| process.life.clone()));
     let Some(life) = life.flatten() else { return cluster.unblock(&inbound) };
-    let plan = &cluster.around.plan;
-    let is_paused = plan.raft.reads == ReadMode::Index && plan.kind == Replication::Raft;
+    let is_paused = cluster.around.plan.suspend_stops_uptime();
     life.suspend(if is_paused { Stopped::AllClocks } else { Stopped::MonotonicClock });
     cluster.fired(Kind::Suspend);
     block(cluster, &outbound);

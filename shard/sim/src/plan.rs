@@ -51,6 +51,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns whether [`Kind::Suspend`] pauses a virtual machine, which leases do not tolerate.
+    pub(crate) fn suspend_stops_uptime(&self) -> bool {
+        self.raft.reads == ReadMode::Index && self.kind == Replication::Raft
+    }
+
     /// Returns the plan for a seed.
     pub fn of(seed: u64, bug: Option<Bug>) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x0051_4d00);
