@@ -18,7 +18,7 @@ const UNNOTICED_STEP: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct ClockFaults {
     drifts: bool,
-    /// Whether a leader's uptime may stand still. It then sees the pause as a forward step.
+    /// Whether a leader's uptime may stop during a pause, which then looks like a forward step.
     pauses: bool,
     has_stepped: bool,
     has_restarted: bool,
