@@ -3,7 +3,7 @@
 wear.py PROGRAM...
 
 Each PROGRAM is a build of odgm. Bytes are `write_bytes` of proc_pid_io(5), without the journal of the file system.
-Needs eclipse-zenoh, and a TMPDIR on the disk to measure.
+Needs eclipse-zenoh, and a TMPDIR on the disk to measure. `wear_steady.py` measures a node with little memory.
 """
 import contextlib
 import os
@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from peers import free_ports, is_ready, until
 
@@ -27,12 +27,13 @@ SMALL_PUTS = 200
 
 
 @contextlib.contextmanager
-def node(program: str, directory: str) -> Iterator[tuple[pathlib.Path, str]]:
-    """Returns the directory in /proc and the endpoint of a ready node."""
+def node(program: str, directory: str, launcher: Sequence[str] = ()) -> Iterator[tuple[pathlib.Path, str]]:
+    """Returns the directory in /proc and the endpoint of a ready node. `launcher` must exec its arguments."""
     client, peer, http = ports = free_ports()[0]
     settings = [f"zenoh.listen=tcp/127.0.0.1:{client}", f"cluster.listen=tcp/127.0.0.1:{peer}",
                 f"http.listen=127.0.0.1:{http}", f"node.data_dir={directory}"]
-    with subprocess.Popen([program, "start", *(f"--set={it}" for it in settings)], stderr=subprocess.DEVNULL) as child:
+    command = [*launcher, program, "start", *(f"--set={it}" for it in settings)]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as child:
         try:
             until("the node is not ready", lambda: is_ready([ports]))
             yield pathlib.Path(f"/proc/{child.pid}"), f"tcp/127.0.0.1:{client}"
