@@ -16,6 +16,7 @@ mod disk_space;
 mod disk_watch;
 mod health;
 mod incomplete;
+mod journals;
 mod layers;
 pub(crate) mod lost;
 mod metered;
@@ -23,6 +24,7 @@ mod metrics;
 mod options;
 mod quota;
 mod removal;
+pub(crate) mod replica_files;
 mod replica_locks;
 mod replicas;
 pub(crate) mod shard;
@@ -43,15 +45,17 @@ pub use options::{
 };
 pub use shard::ShardStorage;
 
-use self::directory::CHECKPOINTS;
+use self::directory::{CHECKPOINTS, SPILLED};
 use self::disk_watch::DiskSpaceWatch;
 use self::health::{Call, Faults, Layer};
 use self::metered::{LayerMeter, MeteredData, MeteredLog, MeteredSnapshots};
 use self::metrics::StorageCounters;
 use self::replica_locks::ReplicaLocks;
+use crate::data::spill::{MemoryBudget, SpillingData};
 use crate::data::{FjallEngine, MemoryData, SnapshotCapableStorage};
 use crate::disk::{Disk, DiskLock};
 use crate::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage, FjallLog, GroupId, MemoryLog};
+use crate::salvage::staging;
 use crate::snapshot::{FileSnapshots, MemorySnapshots, RaftSnapshotStorage, checkpoints};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -93,6 +97,7 @@ pub struct CompositeStorage {
     locks: ReplicaLocks,
     meter: LayerMeter,
     disk_space: DiskSpaceWatch,
+    memory: Arc<MemoryBudget>,
     _lock: Box<dyn DiskLock>,
 }
 
@@ -140,6 +145,7 @@ impl CompositeStorage {
         let meter = LayerMeter { layer: Layer::Log, group: None, storage, faults, clock, is_on_disk: true };
         let log = Arc::new(MeteredLog::new(log, meter.clone()));
         removal::resume_pending(&*disk, dir, &*log)?;
+        staging::complete_all(dir, &*log)?;
         let (shards, locks) = (Mutex::default(), ReplicaLocks::default());
         let dir = dir.to_owned();
         Ok(Arc::new(CompositeStorage {
@@ -152,6 +158,7 @@ impl CompositeStorage {
             locks,
             meter,
             disk_space,
+            memory: Arc::default(),
             _lock: lock,
         }))
     }
@@ -164,6 +171,11 @@ impl CompositeStorage {
     /// Returns the underlying disk.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
+    }
+
+    /// Returns the budget of the replicas whose collections are kept in memory.
+    pub fn memory(&self) -> &Arc<MemoryBudget> {
+        &self.memory
     }
 
     /// Returns the log shared by all groups.
@@ -217,6 +229,7 @@ impl CompositeStorage {
             backend,
             retain: self.options.snapshot.retain,
         };
+        self.repeat_journal(&shard)?;
         self.shards().insert((group, replica), shard::Open::of(&shard));
         self.check_snapshots(&shard);
         self.verify_if_marked(&shard)?;
@@ -282,9 +295,8 @@ impl CompositeStorage {
 
     fn open_data(&self, dir: &Path) -> Result<Arc<dyn SnapshotCapableStorage>> {
         Ok(match &self.engine {
-            // The quota of the collection limits it. A write that this layer refused would stop the replica.
-            _ if Layers::is_kept_in_memory(dir) => {
-                Arc::new(MemoryData::with_disk(u64::MAX, self.disk.clone()))
+            engine if Layers::is_kept_in_memory(dir) => {
+                Arc::new(SpillingData::new(self.memory.clone(), engine.clone(), dir.join(SPILLED))?)
             }
             Some(engine) => engine.open(&dir.join("data"))?,
             None => Arc::new(MemoryData::with_disk(self.options.data.options.max_bytes, self.disk.clone())),

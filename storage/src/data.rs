@@ -19,6 +19,7 @@ pub mod memory;
 mod merge;
 pub mod options;
 pub mod page;
+pub mod spill;
 pub mod statistics;
 pub mod stream;
 #[cfg(feature = "testing")]
@@ -30,10 +31,12 @@ use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::Result;
+use crate::log::RaftLogStorage;
 
 pub use batch::{Durability, MAX_KEY_BYTES, MAX_VALUE_BYTES, WriteBatch};
 pub use checkpoint::{CheckpointManifest, CheckpointRequest};
@@ -118,6 +121,17 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
     /// Waits for the writer lock.
     fn write_behind(&self) {}
 
+    /// Makes a log that nothing else writes the journal of this store, until it is closed. First repeats the batches
+    /// that the log holds from an earlier open, so a store that has had a log must be given it before it is read. Its
+    /// data can then no longer be replaced by an import or a checkpoint. Waits for the writer lock.
+    ///
+    /// # Errors
+    /// [`crate::Error::Full`] if the earlier journal cannot be flushed; the store then keeps using it.
+    /// [`crate::Error::Corrupt`] if batches are missing.
+    fn journal_in(&self, _log: Arc<dyn RaftLogStorage>) -> Result<()> {
+        Ok(())
+    }
+
     /// Blocks until all batches written so far would survive a power failure.
     fn sync(&self) -> Result<()>;
 
@@ -153,8 +167,7 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
     /// and writing all data once; reads and writes continue meanwhile.
     fn compact(&self) -> Result<()>;
 
-    /// Reclaims disk space that no longer holds data, without rewriting any. Writes are blocked briefly;
-    /// existing views are unaffected.
+    /// Reclaims disk space that no longer holds data, without rewriting any. Existing views are unaffected.
     ///
     /// # Errors
     /// Any disk error. The store continues unchanged.
@@ -228,9 +241,8 @@ pub trait SnapshotCapableStorage: ApplicationDataStorage {
     }
 
     /// Creates a checkpoint of the current state in `target`, a directory that must not exist yet. It is
-    /// durable on return. On the store's file system the files are hard-linked, which blocks writes for
-    /// milliseconds. For another file system the frozen files are then copied, which does not block writes
-    /// any longer.
+    /// durable on return. On the store's file system the files are hard-linked, and on another file system
+    /// they are copied. Writes continue meanwhile.
     ///
     /// # Errors
     /// [`crate::Error::Options`] if `target` exists. A failed checkpoint leaves nothing under `target`.

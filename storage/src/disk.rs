@@ -8,6 +8,7 @@ mod again;
 #[cfg(target_os = "linux")]
 mod direct;
 mod file;
+pub(crate) mod lenient;
 mod margin;
 mod real;
 #[cfg(feature = "testing")]

@@ -18,7 +18,8 @@ pub mod disk;
 pub mod doctor;
 pub mod error;
 pub mod log;
-mod repair;
+pub mod repair;
+pub mod salvage;
 pub mod snapshot;
 pub mod unwind;
 

@@ -165,6 +165,10 @@ pub trait AppendOnlyLogStorage: Send + Sync + Debug {
     /// the log uses its reserve, as on a full disk. The default is 0.
     fn keep_free(&self, _bytes: u64) {}
 
+    /// Releases the files that the log has outgrown, judging by what it holds and by the writes since the last call.
+    /// Call it every few seconds. Does not block.
+    fn shrink(&self) {}
+
     /// Returns whether the log was closed cleanly before this open, or `None` if the log is new.
     fn was_closed_cleanly(&self) -> Option<bool>;
 
@@ -190,6 +194,18 @@ pub trait RaftLogStorage: Send + Sync + Debug {
     /// queued and `durable` is dropped without being called.
     fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()>;
 
+    /// Like [`RaftLogStorage::append`], under this policy instead of that of the log. The log may sync anyway.
+    ///
+    /// # Errors
+    /// See [`RaftLogStorage::append`].
+    fn append_under(&self, policy: SyncPolicy, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
+        if policy == SyncPolicy::None {
+            return self.append(entries, durable);
+        }
+        self.append(entries, Box::new(drop))?;
+        self.sync(durable)
+    }
+
     /// Returns the existing entries with `from <= index < to` in order, up to `max_bytes` of payload but at
     /// least one entry. May read from disk unless `from >= self.cached_from()`.
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>>;
@@ -208,6 +224,14 @@ pub trait RaftLogStorage: Send + Sync + Debug {
 
     /// Returns the statistics of the log, including queued entries. Never blocks on the disk.
     fn statistics(&self) -> LogStatistics;
+
+    /// Returns the payload bytes of the entries with `from <= index < to`; by default an estimate. Never blocks on the
+    /// disk.
+    fn payload_bytes(&self, from: u64, to: u64) -> u64 {
+        let held = self.statistics();
+        let end = held.last_index.map_or(0, |last| to.min(last + 1));
+        end.saturating_sub(from.max(held.first_index.unwrap_or(0))) * held.mean_payload_bytes()
+    }
 
     /// Returns the first index cached in memory. Reads from this index onward never block on the disk.
     fn cached_from(&self) -> u64;

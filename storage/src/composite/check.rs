@@ -29,6 +29,7 @@ impl CompositeStorage {
             faults.note(Layer::Log, Some(group), Call::Read, &error);
         }
         self.check_space();
+        self.log.shrink();
         let open: Vec<_> = self.shards().values().filter_map(shard::Open::get).collect();
         for shard in open {
             self.check_snapshots(&shard);

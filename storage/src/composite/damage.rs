@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use super::directory::CHECKPOINTS;
 use super::health::Damage;
-use super::{CompositeStorage, ShardStorage, SnapshotBackend, aside, shard};
+use super::{CompositeStorage, LOG, LogBackend, ShardStorage, SnapshotBackend, aside, shard};
 use crate::data::{Direction, Keyspace};
 use crate::disk::OpenMode;
 use crate::log::GroupId;
+use crate::salvage::{DamagedLog, DamagedReplica};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage};
 use crate::{Error, Result};
 
@@ -28,6 +29,23 @@ impl CompositeStorage {
     /// Returns the groups whose replica is known to be damaged. Never blocks.
     pub fn damage(&self) -> BTreeMap<GroupId, Damage> {
         self.meter.faults.damage()
+    }
+
+    /// Returns the reader for the files of a damaged replica. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] if the replica is open, or any disk error.
+    pub fn damaged_replica(&self, group: GroupId, replica: u64) -> Result<DamagedReplica> {
+        self.check_closed(group, replica)?;
+        // No segment is freed while a group is damaged, so the files can be read beside the writer.
+        let log = match self.log.group(group) {
+            Err(Error::Corrupt { .. }) if self.options.log.backend == LogBackend::AppendLog => {
+                DamagedLog::read(&self.dir.join(LOG))?
+            }
+            _ => DamagedLog::of(self.log.clone()),
+        };
+        let dir = self.shard_dir(group, replica);
+        Ok(DamagedReplica { group, layers: self.layers_of(&dir), dir, log })
     }
 
     /// Returns an empty store for the snapshot that will replace the data of a replica. Blocks on disk I/O.

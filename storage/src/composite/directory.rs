@@ -16,3 +16,5 @@ pub(super) const BALLAST: &str = "ballast";
 pub(super) const INODE_BALLAST: &str = "ballast-inodes";
 pub(super) const PROBE: &str = "probe";
 pub(super) const CHECKPOINTS: &str = "checkpoints";
+/// The temporary store of a replica that does not fit into memory.
+pub(super) const SPILLED: &str = "spilled";

@@ -4,14 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use super::CompositeStorage;
+use super::replica_files::{self, INCOMPLETE};
 use crate::Result;
 use crate::disk::OpenMode;
 use crate::log::{GroupId, SYSTEM};
 
-const FILE: &str = "incomplete";
-
 fn path(replica: &Path) -> PathBuf {
-    replica.join(FILE)
+    replica.join(INCOMPLETE)
 }
 
 impl CompositeStorage {
@@ -23,11 +22,16 @@ impl CompositeStorage {
     pub fn mark_incomplete(&self) -> Result<usize> {
         let logged = self.log.groups();
         let may_lack = |group: &GroupId| *group != SYSTEM && logged.contains(group);
-        let replicas: Vec<_> = self.replicas()?.into_iter().filter(|(group, _)| may_lack(group)).collect();
+        let replicas: Vec<_> = self
+            .replicas()?
+            .into_iter()
+            .filter(|(group, replica)| {
+                // The data layer decides whether a journal is synced.
+                may_lack(group) && !replica_files::is_journaled(&self.shard_dir(*group, *replica))
+            })
+            .collect();
         for (group, replica) in &replicas {
-            let dir = self.shard_dir(*group, *replica);
-            self.disk.open(&path(&dir), OpenMode::Create)?.sync_all()?;
-            self.disk.sync_dir(&dir)?;
+            replica_files::write(&*self.disk, &self.shard_dir(*group, *replica), INCOMPLETE, b"")?;
         }
         Ok(replicas.len())
     }

@@ -61,7 +61,7 @@ impl Layers {
     pub(crate) const PARTIAL: &str = "storage.partial";
 
     /// The name of the empty file that marks a replica whose collection is kept in memory.
-    pub(super) const MEMORY_MARKER: &str = "memory";
+    pub(crate) const MEMORY_MARKER: &str = "memory";
 
     /// Returns whether the replica in this directory is kept in memory, whatever the backends of its node.
     pub(crate) fn is_kept_in_memory(replica: &Path) -> bool {

@@ -39,6 +39,13 @@ impl WriteBatch {
         self.operations.push((keyspace, key.into(), None));
     }
 
+    /// Returns the total size of the keys and values.
+    pub fn bytes(&self) -> u64 {
+        let sizes =
+            self.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        sizes.sum::<usize>() as u64
+    }
+
     /// Returns the number of puts and of deletes.
     pub(crate) fn count(&self) -> (u64, u64) {
         let puts = self.operations.iter().filter(|(_, _, value)| value.is_some()).count();

@@ -1,17 +1,11 @@
 //! The data layer on Fjall: one database per shard replica, with one fjall keyspace per [`Keyspace`].
 //!
-//! Each node has one [`FjallEngine`], whose shards share a block cache and a memtable budget. This module
-//! maintains these invariants:
-//! - Only `memtables` rotates memtables. Fjall's own rotation can fill the queue that its workers drain, and
-//!   has no limit across databases.
-//! - A database has at least two fjall workers, or none while its journal is small, in which case it uses
-//!   `shared_workers`.
-//! - A store writes either to the journal and the memtables, or to a `buffer` that `write_behind` turns into
-//!   tables. The journal is emptied before the first such table is added.
-//! - All reads use a database snapshot taken after a complete batch. Direct reads, or a snapshot taken at
-//!   another time, may see a partial batch.
+//! Each node has one [`FjallEngine`], whose shards share a block cache, a budget for their buffers and the worker
+//! threads. This module maintains these invariants:
+//! - Fjall only reads and merges tables. A batch goes to a journal and a `buffer`, which `write_behind` turns into
+//!   tables. Fjall's memtables hold only what it has replayed from a `legacy` journal.
+//! - All reads use the buffer, on top of a database snapshot.
 //! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`shared_space`).
-//! - Journal compression stays enabled, because with it a torn tail is truncated instead of failing the open.
 //! - Journals and versions are verified before fjall opens them, because fjall silently drops everything
 //!   after a corruption.
 //! - A directory is always opened with a journal, even an empty one. Without a journal, sequence numbers
@@ -32,16 +26,18 @@ mod generation;
 mod import;
 mod inbox;
 mod inner;
-mod memtable_tracker;
-mod memtables;
+mod legacy;
+pub(crate) mod log_journal;
 mod pointer;
-mod renew;
 mod restore;
+pub(crate) mod salvage;
 mod shared_space;
 mod store;
+mod tiers;
 mod view;
 pub(crate) mod workarounds;
 mod write_behind;
+mod write_buffers;
 
 pub(crate) use dirs::sync_dir;
 pub use engine::FjallEngine;

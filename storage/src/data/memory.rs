@@ -30,20 +30,26 @@ const ROW_OVERHEAD_BYTES: u64 = 96;
 struct State {
     maps: [OrdMap<Bytes, Bytes>; 4],
     bytes: u64,
+    /// The part of `bytes` in each keyspace.
+    parts: [u64; 4],
 }
 
 impl State {
     fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
-        self.bytes += weight(&key, &value);
-        let key_bytes = key.len() as u64;
-        if let Some(old) = self.maps[keyspace.slot()].insert(key, value) {
-            self.bytes -= key_bytes + old.len() as u64 + ROW_OVERHEAD_BYTES;
-        }
+        let (added, fixed) = (weight(&key, &value), key.len() as u64 + ROW_OVERHEAD_BYTES);
+        let old = self.maps[keyspace.slot()].insert(key, value);
+        self.count(keyspace, added, old.map_or(0, |old| fixed + old.len() as u64));
     }
 
     fn delete(&mut self, keyspace: Keyspace, key: &Bytes) {
         if let Some(old) = self.maps[keyspace.slot()].remove(key) {
-            self.bytes -= weight(key, &old);
+            self.count(keyspace, 0, weight(key, &old));
+        }
+    }
+
+    fn count(&mut self, keyspace: Keyspace, added: u64, removed: u64) {
+        for bytes in [&mut self.bytes, &mut self.parts[keyspace.slot()]] {
+            *bytes = *bytes + added - removed;
         }
     }
 
@@ -96,6 +102,11 @@ impl MemoryData {
         let state = RwLock::new(Some(Arc::new(State::default())));
         let shared = Shared { writer: WriterLock::default(), state, max_bytes, operations: Arc::default() };
         MemoryData { shared: Arc::new(shared), disk }
+    }
+
+    /// Returns the memory that each keyspace uses.
+    pub(super) fn keyspace_bytes(&self) -> [u64; 4] {
+        self.shared.present().map_or([0; 4], |state| state.parts)
     }
 }
 

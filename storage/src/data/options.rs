@@ -13,10 +13,7 @@ pub struct DataStoreOptions {
     /// Total memtable size of all shards of the node before the largest memtable is flushed. At least 8 MiB;
     /// default 256 MiB.
     pub write_buffer_bytes: u64,
-    /// Flush and compaction threads per Fjall shard; shards below 8 MiB share theirs. 2 to 64; default 3.
-    /// With one thread, a flush that requests a compaction can deadlock, and Fjall never flushes again.
-    /// Fjall's first worker only flushes, and requeues compactions in a busy loop until another worker is
-    /// free: with two threads, that lasts for a whole compaction.
+    /// Has no effect, because all shards share their flush and compaction threads. 2 to 64; default 3.
     pub worker_threads: usize,
     /// Capacity of one shard in the memory store, including row overhead. Writes beyond it are rejected. At
     /// least 1 MiB; default 512 MiB.
@@ -52,10 +49,7 @@ impl DataStoreOptions {
         }
         let option = "worker_threads";
         if self.worker_threads < 2 {
-            let reason = format!(
-                "{} is below 2: a single worker deadlocks when it waits for space in its own queue",
-                self.worker_threads
-            );
+            let reason = format!("{} is below 2", self.worker_threads);
             return Err(Error::Options { option, reason });
         }
         if self.worker_threads > 64 {

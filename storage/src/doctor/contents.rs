@@ -1,16 +1,20 @@
 //! Opens the replicas of a stopped node without changing its directory.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::stopped_replica::{LogSource, Scratch, StoppedReplica};
 use super::{Doctor, replica};
-use crate::composite::{CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, lost};
+use crate::composite::{
+    CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, aside, damage, is_damage,
+    lost, replica_files,
+};
 use crate::data::fjall::workarounds::mirror;
-use crate::data::{DataStoreOptions, FjallEngine};
+use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine};
 use crate::disk::RealDisk;
 use crate::log::append_log::ReadOnlyLog;
 use crate::log::{FjallLog, GroupId};
+use crate::salvage::{DamagedLog, DamagedReplica};
 use crate::{Error, Result};
 
 /// Block cache size. Most data is read only once.
@@ -22,7 +26,9 @@ const WRITE_BUFFER_BYTES: u64 = 64 << 20;
 #[derive(Debug)]
 pub struct Contents {
     layers: Layers,
-    log: LogSource,
+    /// The error if damage prevents any group from being read.
+    log: Result<LogSource>,
+    salvaged_log: OnceLock<Result<DamagedLog>>,
     engine: Arc<FjallEngine>,
     doctor: Doctor,
 }
@@ -36,19 +42,28 @@ impl Doctor {
         let layers = Layers::read(&RealDisk, &self.dir)?.unwrap_or_default();
         let dir = self.log_dir();
         let log = match layers.log {
-            LogBackend::AppendLog => LogSource::Segments(Arc::new(ReadOnlyLog::open(&RealDisk, &dir)?)),
+            LogBackend::AppendLog => match ReadOnlyLog::open(&RealDisk, &dir) {
+                Err(error) if !is_damage(&error) => return Err(error),
+                read => read.map(|log| LogSource::Segments(Arc::new(log))),
+            },
             LogBackend::Fjall => {
                 let copy = self.scratch.join("log");
                 mirror::copy(&dir, &copy)?;
                 let opened = FjallLog::open(Arc::new(RealDisk), &copy, LogLayer::default().fjall);
-                LogSource::Copy(opened.map_err(|error| mirror::with_source_paths(error, &copy, &dir))?)
+                Ok(LogSource::Copy(opened.map_err(|error| mirror::with_source_paths(error, &copy, &dir))?))
             }
             LogBackend::MemoryLog => {
                 let reason = "with the log backend memory_log, a node keeps nothing when it stops".to_owned();
                 return Err(Error::Refused { what: "reading", reason });
             }
         };
-        Ok(Contents { layers, log, engine: FjallEngine::new(&data_options())?, doctor: self })
+        Ok(Contents {
+            layers,
+            log,
+            salvaged_log: OnceLock::new(),
+            engine: FjallEngine::new(&data_options())?,
+            doctor: self,
+        })
     }
 }
 
@@ -80,7 +95,69 @@ impl Contents {
             .engine
             .open(&copy.0)
             .map_err(|error| mirror::with_source_paths(error, &copy.0, &original))?;
-        Ok(StoppedReplica { group, dir, layers, log: self.log.clone(), data, _scratch: Some(copy) })
+        data.write_behind();
+        let stopped =
+            StoppedReplica { group, dir, layers, log: self.log.clone()?, data, _scratch: Some(copy) };
+        if replica_files::is_journaled(&stopped.dir) {
+            stopped.repeat_journal()?;
+        }
+        Ok(stopped)
+    }
+
+    /// Returns whether the node, or a read of the whole replica, has found damage in what the replica needs to start.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn is_damaged(&self, group: GroupId, replica: u64) -> Result<bool> {
+        let dir = self.doctor.shards_dir().join(format!("{}-{replica}", group.0));
+        if lost::path(&dir).exists() {
+            return Ok(false);
+        }
+        let has_intact_log = self.log.as_ref().is_ok_and(|log| log.state(group).is_ok());
+        if !has_intact_log || dir.join(damage::DAMAGED).exists() {
+            return Ok(true);
+        }
+        let layers = self.layers.of_replica(&dir);
+        replica::has_damaged_data(
+            replica::Replica { group, replica, dir },
+            layers,
+            &self.engine,
+            &self.doctor.scratch,
+        )
+    }
+
+    /// Returns the reader for the files of a damaged replica.
+    ///
+    /// # Errors
+    /// Any disk error except an unreadable sector.
+    pub fn damaged_replica(&self, group: GroupId, replica: u64) -> Result<DamagedReplica> {
+        let dir = self.doctor.shards_dir().join(format!("{}-{replica}", group.0));
+        let log = self.salvaged_log.get_or_init(|| match &self.log {
+            Ok(LogSource::Copy(log)) => Ok(DamagedLog::of(log.clone())),
+            _ => DamagedLog::read(&self.doctor.log_dir()),
+        });
+        Ok(DamagedReplica { group, layers: self.layers.of_replica(&dir), dir, log: log.clone()? })
+    }
+
+    /// Returns whether a node can open the log, even if some groups are damaged.
+    pub fn has_usable_log(&self) -> bool {
+        self.log.is_ok()
+    }
+
+    /// Moves the directory of a replica to `damaged/`.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn set_replica_aside(&self, group: GroupId, replica: u64) -> Result<String> {
+        aside::move_aside(&self.doctor.dir, &self.doctor.shards_dir().join(format!("{}-{replica}", group.0)))
+    }
+
+    /// Moves the whole log to `damaged/`. Every replica must have been salvaged.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn set_log_aside(&self) -> Result<String> {
+        aside::move_aside(&self.doctor.dir, &self.doctor.log_dir())
     }
 
     /// Opens the directory for writing, with the backends that wrote it. The directory is unlocked for a moment.
@@ -94,7 +171,7 @@ impl Contents {
         options.snapshot.backend = self.layers.snapshot;
         options.data.backend = self.layers.data;
         options.data.options = data_options();
-        if let LogSource::Segments(log) = &self.log
+        if let Ok(LogSource::Segments(log)) = &self.log
             && let Some(bytes) = log.segment_bytes()
         {
             options.log.options.segment_bytes = bytes;

@@ -52,8 +52,8 @@ pub enum Remedy {
     WriteLayers,
     /// A repair quarantines the file, and the next snapshot replaces it.
     SetAside,
-    /// The other replicas of the shard hold the data. The running node rebuilds this replica from them. A repair
-    /// marks it, or abandons it if its log is damaged.
+    /// The running node rebuilds this replica from the others of its shard. `odgm doctor --repair` salvages the only
+    /// one.
     Refill,
     /// The entire node must be rebuilt from the other nodes.
     ReplaceNode,
@@ -68,13 +68,13 @@ impl fmt::Display for Remedy {
             Remedy::WriteLayers => "--repair rebuilds it from the contents of the directory",
             Remedy::SetAside => "--repair moves it to damaged/, and the next snapshot replaces it",
             Remedy::Refill => {
-                "run --repair and start the node: it rebuilds this replica from a healthy one. A shard with one \
-                 replica can only be restored from a snapshot or a backup"
-            }
+                "run --repair and start the node. The only replica of a shard is salvaged, and any other is rebuilt \
+                 from a healthy one"
+}
             Remedy::ReplaceNode => {
-                "keep this directory. If `odgm cluster status` shows that the other nodes serve every shard, start \
-                 this node with an empty directory and run `odgm node replace`. Shards with one replica can only be \
-                 restored from a snapshot or a backup"
+                "--repair salvages the only node of a cluster. Otherwise keep this directory: `odgm backup --data` \
+                 reads it. If `odgm cluster status` shows that the other nodes serve every shard, start this node \
+                 with an empty directory and run `odgm node replace`"
 }
         })
     }

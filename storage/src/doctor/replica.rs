@@ -98,6 +98,22 @@ pub(super) fn check_all(
     Ok(())
 }
 
+/// Reads the data of a replica, or its snapshots if the data was in memory, and returns whether it is damaged.
+pub(super) fn has_damaged_data(
+    replica: Replica,
+    layers: Layers,
+    engine: &Arc<FjallEngine>,
+    scratch: &Path,
+) -> Result<bool> {
+    let mut report = Report::default();
+    let mut check = ReplicaCheck { replica: &replica, layers, report: &mut report };
+    match layers.data {
+        DataBackend::Fjall => check.data(engine, &scratch.join("data"))?,
+        DataBackend::Memory => check.snapshots()?,
+    }
+    Ok(report.findings.iter().any(|finding| finding.remedy == Remedy::Refill))
+}
+
 /// The check of one replica.
 struct ReplicaCheck<'a> {
     replica: &'a Replica,

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::composite::{DataBackend, Layers, ShardStorage, SnapshotBackend};
-use crate::data::SnapshotCapableStorage;
+use crate::data::fjall::log_journal;
 use crate::data::fjall::workarounds::mirror;
+use crate::data::{Durability, SnapshotCapableStorage};
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::ReadOnlyLog;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogEntry, LogPosition, LogState, RaftLogStorage};
@@ -22,6 +23,17 @@ pub(super) enum LogSource {
     /// A copy of the node's log.
     Copy(Arc<dyn AppendOnlyLogStorage>),
     Open(Arc<dyn RaftLogStorage>),
+}
+
+impl LogSource {
+    /// Returns the bounds of a group's log, or its damage.
+    pub(super) fn state(&self, group: GroupId) -> Result<LogState> {
+        match self {
+            LogSource::Segments(log) => log.state(group),
+            LogSource::Copy(log) => Ok(log.group(group)?.state()),
+            LogSource::Open(log) => Ok(log.state()),
+        }
+    }
 }
 
 /// A directory that is removed when this is dropped.
@@ -77,11 +89,23 @@ impl StoppedReplica {
     /// # Errors
     /// [`Error::Corrupt`] if the log of this group is damaged.
     pub fn log_state(&self) -> Result<LogState> {
-        match &self.log {
-            LogSource::Segments(log) => log.state(self.group),
-            LogSource::Copy(log) => Ok(log.group(self.group)?.state()),
-            LogSource::Open(log) => Ok(log.state()),
+        self.log.state(self.group)
+    }
+
+    /// Applies the batches that only the journal in the log has.
+    pub(super) fn repeat_journal(&self) -> Result<()> {
+        let (end, mut last) = (self.log_state()?.last, log_journal::stored_position(&*self.data.view())?);
+        while end.is_some_and(|end| last < end.index) {
+            let entries = self.entries(last + 1)?;
+            if entries.is_empty() {
+                return Err(log_journal::missing(&self.dir, last + 1));
+            }
+            for entry in entries {
+                last += 1;
+                self.data.write(log_journal::batch_at(last, entry, &self.dir)?, Durability::Later)?;
+            }
         }
+        Ok(())
     }
 
     /// Returns a few MiB of entries from an index on, or none if it is past the end.

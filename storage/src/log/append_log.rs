@@ -17,17 +17,20 @@ mod read_only;
 mod reader;
 mod record;
 mod replay;
+mod salvage;
 mod segments;
 mod shared;
 mod writer;
 mod zeroes;
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 pub(crate) use self::examine::{Examined, examine, files};
 pub(crate) use self::read_only::ReadOnlyLog;
+pub(crate) use self::salvage::SalvagedLog;
 
 use self::committer::Committer;
 use self::frame::LogOffset;
@@ -140,8 +143,19 @@ impl AppendLog {
         }
         let lock = disk.lock(&dir.join(LOCK))?;
         let found = segments::find(&*disk, dir)?;
-        let Recovered { groups, damaged, blemishes, used, unused, end, durable, previous, oldest, closed } =
-            replay::recover(&*disk, &found)?;
+        let Recovered {
+            groups,
+            damaged,
+            blemishes,
+            used,
+            unused,
+            end,
+            durable,
+            previous,
+            oldest,
+            closed,
+            has_torn_frames,
+        } = replay::recover(&*disk, &found)?;
         // Everything that was read counts as acknowledged from now on. A failed sync in an earlier process
         // may have left pages in the page cache that are marked clean but never reached the disk, so syncing
         // without rewriting them has no effect.
@@ -163,8 +177,7 @@ impl AppendLog {
         let last = used.values().next_back().cloned();
         let segments = Segments::new(disk, dir.to_owned(), &options, used, spares)?;
         let (segment, offset) = match last {
-            // Nothing was written after the close.
-            Some(last) if closed => (segments.reactivate(&last)?, end.offset),
+            Some(last) if closed || !has_torn_frames => (segments.reactivate(&last)?, end.offset),
             _ => {
                 match segments.prepare() {
                     // If the reserve is exhausted, start with a segment that fits the free space.
@@ -262,6 +275,20 @@ impl AppendOnlyLogStorage for AppendLog {
         }
     }
 
+    fn shrink(&self) {
+        let shared = &self.shared;
+        let groups: Vec<_> = shared.groups.read().unpoisoned().values().cloned().collect();
+        let live: u64 = groups.iter().map(|group| group.lock().live_bytes()).sum();
+        let before = shared.segments.size();
+        let is_outsized = shared.segments.shrink_to(live.max(shared.recent_bytes.swap(0, Ordering::Relaxed)));
+        if shared.segments.size() < before {
+            shared.janitor_wanted();
+        } else if is_outsized && shared.space() == LogSpace::Ample {
+            // The writer changes the segment with its next frame. This fails only if the log has ended.
+            let _ = shared.enqueue_global(Queued::new(None, Change::Sync, None));
+        }
+    }
+
     fn was_closed_cleanly(&self) -> Option<bool> {
         self.closed_before
     }
@@ -271,6 +298,7 @@ impl AppendOnlyLogStorage for AppendLog {
     }
 
     fn close(&self) -> Result<()> {
+        self.shared.summarize();
         let closed = if self.stepped {
             let (tx, rx) = std::sync::mpsc::sync_channel(1);
             let durable: Durable = Box::new(move |outcome| {

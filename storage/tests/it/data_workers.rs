@@ -1,4 +1,4 @@
-//! Small Fjall stores share worker threads. A store that grows gets dedicated workers without losing data.
+//! All Fjall stores share their worker threads, and their flushes and merges lose no data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use odgm_storage::data::fjall::FjallData;
 use odgm_storage::data::{
-    ApplicationDataStorage, DataStoreOptions, DataView, Durability, Keyspace, WriteBatch,
+    ApplicationDataStorage,  DataView, Durability, Keyspace, WriteBatch,
 };
 use rand::{RngCore, SeedableRng};
 
@@ -16,7 +16,7 @@ use crate::data::engine;
 use crate::data_fjall::{get, put, wait_until};
 
 const DIR: &str = "ODGM_WORKERS_DIR";
-/// Number of batches after which a store no longer counts as small.
+/// Number of batches that fill the write buffer.
 const GROWN: u32 = 32;
 
 fn value(number: u32) -> Vec<u8> {
@@ -61,12 +61,12 @@ fn table_bytes(store: &Path) -> u64 {
 }
 
 #[test]
-fn only_a_store_that_has_grown_has_threads_of_its_own() {
+fn no_store_has_threads_of_its_own() {
     let Ok(dir) = std::env::var(DIR) else {
         // Run in a separate process, so that the threads of other tests are not counted.
         let dir = tempfile::tempdir().unwrap();
         let mut alone = child::command(
-            "data_workers::only_a_store_that_has_grown_has_threads_of_its_own",
+            "data_workers::no_store_has_threads_of_its_own",
             DIR,
             dir.path().to_str().unwrap(),
         );
@@ -79,7 +79,8 @@ fn only_a_store_that_has_grown_has_threads_of_its_own() {
     assert_eq!(own_workers(), 0);
     let before = stores[0].view();
     (1..2 * GROWN).for_each(|number| write(&stores[0], number));
-    wait_until("one store has its workers", || own_workers() == DataStoreOptions::default().worker_threads);
+    wait_until("the store has flushed", || stores[0].statistics().tables > 0);
+assert_eq!(own_workers(), 0);
     assert_eq!((count(&*before), count(&*stores[0].view())), (1, 2 * GROWN));
 }
 
@@ -110,7 +111,7 @@ fn compaction_removes_tables_of_deleted_rows() {
 }
 
 #[test]
-fn a_store_that_is_killed_while_it_gets_its_workers_loses_nothing() {
+fn a_store_that_is_killed_while_it_flushes_loses_nothing() {
     if let Ok(dir) = std::env::var(DIR) {
         let store = engine().open(Path::new(&dir)).unwrap();
         for number in 0..2 * GROWN {
@@ -122,7 +123,7 @@ fn a_store_that_is_killed_while_it_gets_its_workers_loses_nothing() {
     for round in 0..child::number("ODGM_KILL_ROUNDS", 8) {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = child::command(
-            "data_workers::a_store_that_is_killed_while_it_gets_its_workers_loses_nothing",
+            "data_workers::a_store_that_is_killed_while_it_flushes_loses_nothing",
             DIR,
             dir.path().to_str().unwrap(),
         );

@@ -14,6 +14,7 @@ use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
 };
+use crate::log::RaftLogStorage;
 use crate::unwind::fatal;
 
 /// A shard's data store whose calls are counted.
@@ -43,18 +44,18 @@ impl ApplicationDataStorage for MeteredData {
     }
 
     fn write_as(&self, writer: &mut Writer<'_>, batch: WriteBatch, durability: Durability) -> Result<()> {
-        let bytes: usize = batch
-            .operations
-            .iter()
-            .map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
-            .sum();
+        let bytes = batch.bytes();
         self.meter.run(|| self.inner.write_as(writer, batch, durability))?;
-        self.meter.wrote(bytes as u64);
+        self.meter.wrote(bytes);
         Ok(())
     }
 
     fn write_behind(&self) {
         self.inner.write_behind();
+    }
+
+    fn journal_in(&self, log: Arc<dyn RaftLogStorage>) -> Result<()> {
+        self.meter.run_read(|| self.inner.journal_in(log))
     }
 
     fn sync(&self) -> Result<()> {

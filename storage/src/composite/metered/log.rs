@@ -56,6 +56,10 @@ impl AppendOnlyLogStorage for MeteredLog {
         self.inner.space()
     }
 
+    fn shrink(&self) {
+        self.inner.shrink();
+    }
+
     fn keep_free(&self, bytes: u64) {
         self.inner.keep_free(bytes);
     }
@@ -95,6 +99,20 @@ impl RaftLogStorage for MeteredGroup {
     fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
         let durable = self.meter.durable(payload_bytes(&entries), durable);
         self.meter.refused(self.inner.append(entries, durable))
+    }
+
+    fn append_under(
+        &self,
+        policy: crate::log::SyncPolicy,
+        entries: Vec<LogEntry>,
+        durable: Durable,
+    ) -> Result<()> {
+        let durable = self.meter.durable(payload_bytes(&entries), durable);
+        self.meter.refused(self.inner.append_under(policy, entries, durable))
+    }
+
+    fn payload_bytes(&self, from: u64, to: u64) -> u64 {
+        self.inner.payload_bytes(from, to)
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {

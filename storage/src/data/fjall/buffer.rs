@@ -106,12 +106,11 @@ impl Published {
         drop(self.change(|state| state.sealed.take()));
     }
 
-    /// Takes a new snapshot. No batch may be on its way to the memtables: see `workarounds::batches`.
-    pub(super) fn renew_snapshot(&self, trees: &Trees) {
+    fn renew_snapshot(&self, trees: &Trees) {
         drop(self.change(|state| std::mem::replace(&mut state.snapshot, Arc::new(trees.db.snapshot()))));
     }
 
-    /// Frees the memtables and tables that no view needs, under the condition of [`Published::renew_snapshot`].
+    /// Frees the memtables and tables that no view needs.
     pub(super) fn forget_versions(&self, trees: &Trees) {
         trees.advance();
         self.renew_snapshot(trees);

@@ -1,8 +1,8 @@
-//! Checkpoints of a database by hard links, with no sync while writers are blocked.
+//! Checkpoints of a database by hard links.
 //!
-//! First, everything is flushed while writes continue. Then the files are linked (`workarounds::links`). The
-//! manifest is written last, and the directory gets its final name after everything is synced. For a target on
-//! another file system, the links are created next to the store and then copied.
+//! The files are linked after a flush (`workarounds::links`). The manifest is written last, and the directory gets its
+//! final name after everything is synced. For a target on another file system, the links are created next to the
+//! store and then copied.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::database::Database;
 use super::dirs::{copy, create_dir, remove_dir, sync_dir, sync_dirs};
-use super::generation::{Gate, close_gate};
+
 use super::workarounds::links::{Files, link_database};
 use crate::data::checkpoint::{CheckpointManifest, CheckpointRequest, describe};
 use crate::disk::RealDisk;
@@ -19,13 +19,15 @@ use crate::{Error, Result};
 /// The engine name in manifests.
 pub(super) const ENGINE: &str = "fjall";
 /// Directory for links that will be copied; removed at the next open.
-pub(super) const LINKED_DIR: &str = "checkpoint.linked";
+const LINKED_DIR: &str = "checkpoint.linked";
+/// That directory, and a similar one of versions before 0.4.
+pub(super) const LINKED_DIRS: [&str; 2] = [LINKED_DIR, "renewed"];
 
-/// Checkpoints a database of the store in `dir` to `target`, which must not exist. Must not run concurrently.
+/// Checkpoints a database of the store in `dir` to `target`, which must not exist. No flush may run meanwhile.
 pub(super) fn take(
     dir: &Path,
     database: &Database,
-    gate: &Gate,
+
     target: &Path,
     request: &CheckpointRequest,
 ) -> Result<CheckpointManifest> {
@@ -42,7 +44,7 @@ pub(super) fn take(
     let linked = if device(parent)? == device(dir)? { partial.clone() } else { dir.join(LINKED_DIR) };
     remove_dir(&partial)?;
     remove_dir(&linked)?;
-    let made = make(database, gate, &linked, &partial, request);
+    let made = make(database, &linked, &partial, request);
     if linked != partial {
         remove_dir(&linked)?;
     }
@@ -60,18 +62,13 @@ pub(super) fn take(
 
 fn make(
     database: &Database,
-    gate: &Gate,
+
     linked: &Path,
     partial: &Path,
     request: &CheckpointRequest,
 ) -> Result<CheckpointManifest> {
-    let since = {
-        let _gate = close_gate(gate);
-        database.trees().sequence()
-    };
-    // The flush moves all earlier writes into tables, so they need not be copied from the journals.
-    database.flush()?;
-    let (sequence, Files { mut tables, others }) = link_database(database.trees(), gate, since, linked)?;
+    let sequence = database.trees().sequence();
+    let Files { mut tables, others } = link_database(database.trees(), linked)?;
     if linked != partial {
         for path in tables.iter().map(|table| &table.path).chain(&others) {
             let to = partial.join(path);

@@ -2,35 +2,29 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use fjall::compaction::filter::Factory;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
-use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
+use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, Snapshot};
 
 use super::shared_space::{SharedSpace, merge_bytes};
+use super::tiers::MERGE_RUNS;
 use super::workarounds::cache::SharedCache;
 use super::workarounds::current_dir::check_current_dir;
 use super::workarounds::layout::tree_bytes;
 use super::workarounds::merge_watch::MergeWatch;
-use super::workarounds::rotation::{self, MemtableSizes};
-use super::workarounds::shared_workers::{Member, SharedWorkers, with_workers};
-use super::workarounds::trees::{MERGE_TABLES, Trees};
-use super::workarounds::{journal, tables, version_files};
+use super::workarounds::merges::Rules;
+use super::workarounds::shared_workers::{Member, SharedWorkers, without_workers};
+use super::workarounds::trees::Trees;
+use super::workarounds::{journal, rotation, tables, version_files};
 use super::{engine_error, name};
-use crate::data::{Durability, Keyspace, WriteBatch};
-use crate::unpoisoned::Unpoisoned;
-use crate::{Error, Result};
+use crate::Result;
+use crate::data::Keyspace;
 
-/// Journal size above which fjall would ask its workers to rotate. This crate rotates long before that.
-const JOURNALS_BYTES: u64 = 8 << 30;
 /// Maximum number of open tables per database. A node has hundreds of databases.
 const OPEN_FILES: usize = 128;
-/// Size of journals and tables at which a database that writes to its journal gets its own workers.
-pub(super) const SMALL_BYTES: u64 = 8 << 20;
-/// Journal overhead per row.
-const ROW_BYTES: u64 = 21;
-
 /// Number of unmerged runs of tables at which no flush starts, because the merges are waiting for disk space. A
 /// version of a tree can list 255.
 const MAX_RUNS: usize = 128;
@@ -40,33 +34,16 @@ const MAX_RUNS: usize = 128;
 pub(super) struct Workers {
     pub(super) flushes: SharedWorkers,
     pub(super) merges: SharedWorkers,
-}
-
-/// The purpose for which a database is opened.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Purpose {
-    /// Serving a shard, with this many flush and compaction workers.
-    Serve(usize),
-    /// Serving a shard without its own workers. Holds the size of its files.
-    ServeSmall(u64),
-    /// Reading a checkpoint, which is not modified.
-    Read,
+    /// See [`Rules::may_stack`].
+    pub(super) may_stack: Arc<AtomicBool>,
 }
 
 /// A database and its four keyspaces.
 pub(super) struct Database {
-    small: Option<Small>,
-    merges: Arc<Member>,
+    /// The second job runs the small merges while the first runs a large one.
+    merges: [Member; 2],
     trees: Trees,
     space: Arc<SharedSpace>,
-}
-
-/// State of a database that uses the shared workers.
-struct Small {
-    workers: Member,
-    /// Approximate size of the files. Locked while a batch is written, so that no memtable is sealed with a
-    /// partial batch.
-    bytes: Mutex<u64>,
 }
 
 impl fmt::Debug for Database {
@@ -82,78 +59,47 @@ impl Database {
         cache: &SharedCache,
         space: &Arc<SharedSpace>,
         shared: &Workers,
-        purpose: Purpose,
     ) -> Result<Arc<Self>> {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
         tables::undo(path)?;
         version_files::check_versions(path)?;
-        let workers = match purpose {
-            Purpose::Serve(workers) => workers,
-            Purpose::ServeSmall(..) | Purpose::Read => 0,
-        };
-        let merges: Arc<dyn Factory> = Arc::new(MergeWatch { space: space.clone(), path: path.to_owned() });
-        let builder = with_workers(Fjall::builder(path), workers)
-            .journal_compression(CompressionType::Lz4)
-            .max_journaling_size(JOURNALS_BYTES)
+        let watch: Arc<dyn Factory> = Arc::new(MergeWatch { space: space.clone(), path: path.to_owned() });
+        let builder = without_workers(Fjall::builder(path))
             .max_cached_files(Some(OPEN_FILES))
-            .with_compaction_filter_factories(Arc::new(move |_| Some(merges.clone())));
+            .with_compaction_filter_factories(Arc::new(move |_| Some(watch.clone())));
         let db = cache.open(builder).map_err(fail)?;
         let [data, index, history, meta] =
             Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), || keyspace_options(keyspace)));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees::new(path, keyspaces, db);
-        let merged = trees.clone();
-        // Only a database without its own workers drops the tables of its history instead.
-        let history_runs = if workers == 0 { MERGE_TABLES } else { 0 };
-        let merges = Arc::new(shared.merges.add(move || merged.merge_all(history_runs)));
-        let small = match purpose {
-            Purpose::ServeSmall(bytes) => {
-                // The previous process may have exited before a merge.
-                if trees.unmerged_runs() >= MERGE_TABLES {
-                    merges.wake();
-                }
-                let (trees, merges) = (trees.clone(), merges.clone());
-                let workers = shared.flushes.add(move || {
-                    trees.forget_versions();
-                    trees.keyspaces.iter().try_for_each(|keyspace| trees.flush_sealed(keyspace))?;
-                    merges.wake();
-                    Ok(())
-                });
-                Some(Small { workers, bytes: Mutex::new(bytes) })
-            }
-            Purpose::Serve(_) | Purpose::Read => None,
-        };
-        Ok(Arc::new(Database { small, merges, trees, space: space.clone() }))
+        let merges = std::array::from_fn(|_| {
+            let (trees, space, may_stack) = (trees.clone(), space.clone(), shared.may_stack.clone());
+            shared.merges.add(move || {
+                trees.merge_all(|| Rules {
+                    max_bytes: space.max_merge_bytes(&trees.path),
+                    may_stack: may_stack.load(Ordering::Relaxed),
+                })
+            })
+        });
+        Ok(Arc::new(Database { merges, trees, space: space.clone() }))
     }
 
-    /// Fails once a job of the shared workers has failed.
+    /// Fails once a merge has failed.
     pub(super) fn check(&self) -> Result<()> {
-        self.small.iter().try_for_each(|small| small.workers.check())?;
-        self.merges.check()
+        self.merges.iter().try_for_each(Member::check)
     }
 
-    /// Asks the shared workers to merge the new tables.
+    /// Asks the shared workers to merge the new tables, if there are enough.
     pub(super) fn merge_soon(&self) {
-        self.merges.wake();
-    }
-
-    /// Returns whether the database uses the shared workers.
-    pub(super) fn is_small(&self) -> bool {
-        self.small.is_some()
-    }
-
-    /// Returns whether the database should be reopened with its own workers. Returns `true` once, and again
-    /// after further writes in case reopening failed.
-    pub(super) fn take_outgrown(&self) -> bool {
-        let Some(small) = &self.small else { return false };
-        let mut bytes = small.bytes.lock().unpoisoned();
-        let outgrown = *bytes >= SMALL_BYTES;
-        if outgrown {
-            *bytes = SMALL_BYTES / 2;
+        if self.trees.unmerged_runs() >= MERGE_RUNS {
+            self.merges.iter().for_each(Member::wake);
         }
-        outgrown
+    }
+
+    pub(super) fn space(&self) -> &SharedSpace {
+        &self.space
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -172,41 +118,10 @@ impl Database {
         self.trees.db.snapshot()
     }
 
-    /// Writes a batch without duplicate keys. Waits for free disk space.
-    pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
-        let bytes =
-            batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
-        let bytes = bytes.sum::<usize>() as u64;
-        self.space.await_batch(self.path(), bytes)?;
-        let mode = match durability {
-            Durability::Later => PersistMode::Buffer,
-            Durability::Now => PersistMode::SyncData,
-        };
-        let mut commit = self.trees.db.batch().durability(Some(mode));
-        for (keyspace, key, value) in &batch.operations {
-            match value {
-                Some(value) => commit.insert(self.keyspace(*keyspace), &key[..], &value[..]),
-                None => commit.remove(self.keyspace(*keyspace), &key[..]),
-            }
-        }
-        let mut writing = None;
-        if let Some(small) = &self.small {
-            self.check()?;
-            **writing.insert(small.bytes.lock().unpoisoned()) +=
-                bytes + ROW_BYTES * batch.operations.len() as u64;
-        }
-        commit.commit().map_err(|error| engine_error("write", self.path(), error))
-    }
-
-    pub(super) fn sync(&self) -> Result<()> {
-        self.trees.sync()
-    }
-
+    /// Returns the size of the tables, and of the rows that fjall has replayed.
     pub(super) fn size_bytes(&self) -> u64 {
-        self.trees
-            .db
-            .disk_space()
-            .unwrap_or_else(|_| self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).sum())
+        self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).sum::<u64>()
+            + self.trees.memtable_bytes()
     }
 
     /// Returns the maximum output size of the largest table merge.
@@ -216,12 +131,11 @@ impl Database {
 
     /// Returns whether there is enough disk space to flush all memtables, and a buffer of this size.
     pub(super) fn has_space_to_flush(&self, buffer_bytes: u64) -> bool {
-        let memtables: u64 = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
         if self.trees.unmerged_runs() >= MAX_RUNS {
             self.merge_soon();
             return false;
         }
-        self.space.fits_flush(self.path(), memtables + buffer_bytes)
+        self.space.fits_flush(self.path(), self.trees.memtable_bytes() + buffer_bytes)
     }
 
     /// Returns whether there are enough inodes for a checkpoint.
@@ -233,53 +147,6 @@ impl Database {
     /// same rows.
     pub(super) fn stored_bytes(&self) -> Result<u64> {
         Ok(journal::stored_bytes(self.path())?.max(tree_bytes(self.path()).sum()))
-    }
-
-    pub(super) fn journals(&self) -> usize {
-        self.trees.db.journal_count()
-    }
-
-    pub(super) fn memtable_sizes(&self, keyspace: Keyspace) -> MemtableSizes {
-        rotation::memtable_sizes(self.keyspace(keyspace))
-    }
-
-    /// Hands the active memtable to a worker, which syncs the journal and writes a table.
-    pub(super) fn rotate(&self, keyspace: Keyspace) -> Result<()> {
-        if let Some(small) = &self.small {
-            self.check()?;
-            let _writing = small.bytes.lock().unpoisoned();
-            if rotation::seal(self.keyspace(keyspace)) {
-                small.workers.wake();
-            }
-            return Ok(());
-        }
-        rotation::rotate(self.keyspace(keyspace), self.path())
-    }
-
-    /// Flushes all memtables on this thread, without waiting for a worker that is compacting. The flush is
-    /// complete if there are no concurrent writes.
-    ///
-    /// Fjall blocks writers while it syncs its journal, so most of the journal is first synced directly.
-    ///
-    /// # Errors
-    /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
-    pub(super) fn flush(&self) -> Result<()> {
-        if !self.has_space_to_flush(0) {
-            return Err(Error::Full { path: self.path().to_owned() });
-        }
-        for (_, path) in journal::journals(self.path())? {
-            match std::fs::File::open(&path).and_then(|file| file.sync_data()) {
-                // The journal was flushed and removed.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                other => other.map_err(|error| Error::io("fsync", path, error))?,
-            }
-        }
-        self.sync()?;
-        for keyspace in Keyspace::ALL {
-            self.rotate(keyspace)?;
-            self.trees.flush_sealed(self.keyspace(keyspace))?;
-        }
-        Ok(())
     }
 
     /// Returns the row counts, including versions and tombstones that are not yet compacted.

@@ -3,24 +3,23 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 
-use super::database::{Database, Purpose, SMALL_BYTES, Workers};
-use super::memtables::WriteBuffers;
+use super::database::{Database, Workers};
+use super::generation::Generation;
 use super::shared_space::SharedSpace;
 use super::workarounds::cache::SharedCache;
 use super::workarounds::empty::EmptyDatabase;
-use super::workarounds::layout::tree_bytes;
+
 use super::workarounds::shared_workers::SharedWorkers;
 use super::workarounds::{journal, version_files};
+use super::write_buffers::WriteBuffers;
 use crate::data::DataStoreOptions;
 use crate::disk::Space;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
-
-/// What some file systems report as the disk usage of an empty file.
-const EMPTY_FILE_BYTES: u64 = 512;
 
 /// The Fjall engine of a node.
 ///
@@ -43,8 +42,8 @@ pub struct FjallEngine {
     pub(super) space: Arc<SharedSpace>,
     /// Checkpoints held open by a view. A directory can only be opened once at a time.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
-    workers: usize,
-    pub(super) shared_workers: Workers,
+
+    shared_workers: Workers,
     /// Template captured from the first new database.
     empty: OnceLock<EmptyDatabase>,
     thread: Option<JoinHandle<()>>,
@@ -60,6 +59,7 @@ impl FjallEngine {
         let shared_workers = Workers {
             flushes: SharedWorkers::start("data-worker")?,
             merges: SharedWorkers::start("data-merger")?,
+            may_stack: Arc::default(),
         };
         let space = Arc::<SharedSpace>::default();
         let buffers = WriteBuffers::new(options.write_buffer_bytes, space.clone());
@@ -75,16 +75,21 @@ impl FjallEngine {
             buffers,
             space,
             checkpoints: Mutex::default(),
-            workers: options.worker_threads,
+
             shared_workers,
             empty: OnceLock::new(),
             thread: Some(thread),
         }))
     }
 
-    /// Returns the size of all memtables of the node: the last measurement plus the bytes written since.
+    /// Returns the size of all write buffers of the node: the last measurement plus the bytes written since.
     pub fn memtable_bytes(&self) -> u64 {
-        self.buffers.held_bytes()
+        self.buffers.pending_bytes()
+    }
+
+    /// Lets merges write less, by a layout of tables that versions before 0.4 must not find.
+    pub fn exclude_earlier_versions(&self) {
+        self.shared_workers.may_stack.store(true, Ordering::Relaxed);
     }
 
     /// Makes writes wait for free disk space instead of failing. A node that monitors its space
@@ -131,22 +136,18 @@ impl FjallEngine {
         Ok(())
     }
 
-    /// Opens a database with shared or dedicated workers, depending on its size.
+    /// Opens a database whose journals were inspected or are new.
     pub(super) fn database(&self, path: &Path) -> Result<Arc<Database>> {
-        let journaled = journal::stored_bytes(path)?;
-        let bytes = journaled + tree_bytes(path).sum::<u64>();
-        // Only fjall's workers remove an older journal. A database with an empty one may never write to it.
-        if journaled > EMPTY_FILE_BYTES && (bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1) {
-            return self.large_database(path);
-        }
         version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::ServeSmall(bytes))
+        journal::cut_tail(path)?;
+        Database::open(path, &self.cache, &self.space, &self.shared_workers)
     }
 
-    /// Opens a database with its own workers.
-    pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
-        version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::Serve(self.workers))
+    /// Makes a database ready to serve a store.
+    pub(super) fn generation(&self, number: u64, database: Arc<Database>) -> Result<Arc<Generation>> {
+        // The previous process may have exited before a merge.
+        database.merge_soon();
+        Generation::new(number, database, self.buffers.inbox().clone(), &self.shared_workers.flushes)
     }
 
     /// Opens the database of a checkpoint, which all concurrent readers share.
@@ -157,7 +158,7 @@ impl FjallEngine {
             return Ok(database);
         }
         journal::inspect(path)?;
-        let database = Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::Read)?;
+        let database = Database::open(path, &self.cache, &self.space, &self.shared_workers)?;
         open.insert(path.to_owned(), Arc::downgrade(&database));
         Ok(database)
     }

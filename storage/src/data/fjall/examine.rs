@@ -8,8 +8,8 @@ use super::database::Database;
 use super::engine::FjallEngine;
 use super::pointer::{self, generation_dir};
 use super::view::FjallView;
-use super::workarounds::{layout, mirror, version_files};
-use super::{checkpoint, renew, store};
+use super::workarounds::{journal, layout, mirror, version_files};
+use super::{checkpoint, legacy};
 use crate::data::checkpoint::describe;
 use crate::data::{DataView, Direction, Keyspace};
 use crate::disk::RealDisk;
@@ -52,6 +52,7 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
     found.spoiled = pointer::spoiled(dir);
     found.spoiled.extend(corrupt_pointers(&path)?);
     version_files::repair_pointers(copy)?;
+    journal::cut_tail(copy)?;
     if let Err(error) = read(engine, copy, &mut found) {
         found.damaged.push(error);
     }
@@ -85,18 +86,15 @@ fn serving(dir: &Path) -> Result<Option<PathBuf>> {
         let what = "store: the active generation is missing".to_owned();
         return Err(Error::Corrupt { path, offset: 0, what });
     }
-    store::check_journals(dir, number).map(|_| Some(path))
+    legacy::check(dir, number).map(|_| Some(path))
 }
 
 fn leftovers(dir: &Path, serving: &Path) -> Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> =
         pointer::generations(dir)?.into_iter().map(|number| generation_dir(dir, number)).collect();
     paths.push(pointer::staging_dir(dir));
-    let renewed = renew::LINKED_DIR;
-    paths.push(dir.join(renewed).with_extension("partial"));
-    paths.extend(
-        [checkpoint::LINKED_DIR, renewed, "current.partial", "closed.partial"].map(|name| dir.join(name)),
-    );
+    paths.extend(checkpoint::LINKED_DIRS.map(|name| dir.join(name)));
+    paths.extend(["renewed.partial", "current.partial", "closed.partial"].map(|name| dir.join(name)));
     paths.retain(|path| path != serving && path.exists());
     Ok(paths)
 }

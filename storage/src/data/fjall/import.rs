@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::database::Database;
 use super::dirs::{remove_dir, sync_dir};
 use super::engine_error;
-use super::generation::Generation;
+
 use super::inner::Inner;
 use super::pointer::generation_dir;
 use crate::data::stream::StreamReader;
@@ -49,7 +49,7 @@ impl FjallImport {
         }
     }
 
-    fn database(&self) -> &Database {
+    fn database(&self) -> &Arc<Database> {
         self.database.as_ref().expect("only finish takes the database")
     }
 }
@@ -69,18 +69,11 @@ impl DataImport for FjallImport {
         if self.progress != Progress::Complete {
             return Err(Error::NotFound { what: "an imported stream".to_owned() });
         }
-        self.database().sync()?;
+
         sync_dir(&self.path)?;
         sync_dir(&self.store.dir)?;
-        // The database was empty when opened. Reopen it with the workers that its size requires.
+        let generation = self.store.engine.generation(self.number, self.database().clone())?;
         self.database = None;
-        let database = self.store.engine.database(&self.path).inspect_err(|_| self.remove())?;
-        let generation = Generation::new(
-            self.number,
-            database,
-            self.store.engine.buffers.inbox().clone(),
-            self.store.gate.clone(),
-        );
         let replaced = self.store.replace(generation.clone());
         if replaced.is_err() && super::pointer::read(&self.store.dir).ok().flatten() != Some(self.number) {
             generation.retire();

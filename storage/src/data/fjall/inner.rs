@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::engine::FjallEngine;
-use super::generation::{Gate, Generation, close_gate};
+use super::generation::Generation;
 use super::pointer;
-use super::workarounds::journal;
+
 use crate::data::statistics::Operations;
-use crate::data::{Durability, Keyspace, WriteBatch, Writer, WriterLock};
+use crate::data::{Durability, Keyspace, WriteBatch, WriterLock};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -20,12 +20,10 @@ pub(super) struct Inner {
     pub(super) dir: PathBuf,
     /// `None` once closed.
     pub(super) serving: RwLock<Option<Arc<Generation>>>,
-    /// Held during every write and generation switch, so that a checkpoint can exclude them.
-    pub(super) gate: Arc<Gate>,
+    /// Held during every write and generation switch, so that a close can exclude them.
+    pub(super) gate: Mutex<()>,
     /// Held for the whole of a transaction, so it is always acquired before the gate.
     pub(super) writer: WriterLock,
-    /// Held while a checkpoint is taken.
-    pub(super) checkpointing: Mutex<()>,
     pub(super) operations: Arc<Operations>,
     /// See [`crate::data::Churn`].
     pub(super) written_bytes: AtomicU64,
@@ -63,21 +61,14 @@ impl Inner {
     /// Makes `next` the active generation. Durable on return.
     pub(super) fn replace(&self, next: Arc<Generation>) -> Result<()> {
         let mut writer = self.writer.lock();
-        let _gate = close_gate(&self.gate);
-        self.serve(&mut writer, next)?;
-        self.operations.installs.add(1);
-        Ok(())
-    }
-
-    /// Excludes other writers. Must be acquired before the gate.
-    pub(super) fn lock_writer(&self) -> Writer<'_> {
-        self.writer.lock()
-    }
-
-    /// Like [`Inner::replace`], for a caller that has closed the gate.
-    pub(super) fn serve(&self, writer: &mut Writer<'_>, next: Arc<Generation>) -> Result<()> {
-        if self.writable()?.behind().is_some() {
-            next.write_behind(&self.engine.shared_workers.flushes);
+        let _gate = self.gate.lock().unpoisoned();
+        let old = self.writable()?;
+        if old.writes().has_log() {
+            let reason = "its journal would no longer match the data".to_owned();
+            return Err(Error::Refused { what: "replacing the data of a store", reason });
+        }
+        if old.writes().has_left_legacy() {
+            next.write_behind();
         }
         match pointer::switch(&self.dir, next.number) {
             // There was no disk space for the new pointer, so the old one is still valid.
@@ -87,49 +78,38 @@ impl Inner {
             switched => self.poison_on_error(switched)?,
         }
         self.engine.buffers.register(&next);
-        let mut serving = self.serving.write().unpoisoned();
-        let old = serving.replace(next);
-        drop(serving);
-        if let Some(old) = old {
-            self.engine.buffers.deregister(&old);
-            old.retire();
-        }
+        *self.serving.write().unpoisoned() = Some(next);
+        self.engine.buffers.deregister(&old);
+        old.retire();
         writer.forget();
+        self.operations.installs.add(1);
         Ok(())
     }
 
     pub(super) fn close(&self) -> Result<()> {
-        let _gate = close_gate(&self.gate);
+        let _gate = self.gate.lock().unpoisoned();
         let taken = self.serving.write().unpoisoned().take();
         let Some(generation) = taken else { return Ok(()) };
-        self.engine.buffers.deregister(&generation);
+        let open_stores = self.engine.buffers.deregister(&generation);
         if self.poison.get().is_some() {
             // After a failed write or sync, data may be in memory but not on disk. Do not record a clean
             // close.
             return Ok(());
         }
-        generation.behind().map_or(Ok(()), |behind| behind.close())?;
-        generation.db().sync()?;
-        match journal::newest_end(generation.db().path())? {
-            Some(end) => pointer::mark_closed(&self.dir, generation.number, &end),
-            None => Ok(()),
-        }
+        generation.writes().close(generation.number, open_stores)
     }
 
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         batch.validate()?;
-        let bytes =
-            batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
-        let bytes = bytes.sum::<usize>() as u64;
+        let bytes = batch.bytes();
         let rows = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Data).count();
-        let gate = close_gate(&self.gate);
+        let gate = self.gate.lock().unpoisoned();
         let generation = self.writable()?;
-        self.poison_on_error(generation.write(batch, durability))?;
+        self.poison_on_error(generation.writes().write(batch, durability))?;
         drop(gate);
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.written_rows.fetch_add(rows as u64, Ordering::Relaxed);
-        self.engine.buffers.written(bytes);
-        self.engine.buffers.buffered(&generation);
+        self.engine.buffers.written(&generation, bytes);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::dirs::sync_dir;
 use super::workarounds::journal::JournalEnd;
-use crate::disk::{Disk, RealDisk};
+
 use crate::repair::one_byte;
 use crate::{Error, Result};
 
@@ -59,12 +59,6 @@ pub(super) fn mark_closed(dir: &Path, generation: u64, end: &JournalEnd) -> Resu
     write_line(&partial, CLOSED_KIND, &[generation, end.number, end.bytes])?;
     let path = dir.join(CLOSED_FILE);
     std::fs::rename(&partial, &path).map_err(|error| Error::io("rename", &path, error))?;
-    sync_dir(dir)
-}
-
-/// Durably removes the clean-close marker, before the journal that it describes is truncated.
-pub(super) fn remove_closed(dir: &Path) -> Result<()> {
-    RealDisk.remove(&dir.join(CLOSED_FILE))?;
     sync_dir(dir)
 }
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::checkpoint::ENGINE;
-use super::database::Database;
+
 use super::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs};
-use super::engine::FjallEngine;
+
 use super::generation::Generation;
 use super::inner::Inner;
 use super::pointer;
@@ -23,7 +23,7 @@ pub(super) fn install(store: &Inner, checkpoint: &Path) -> Result<CheckpointMani
     let number = store.reserve_generation();
     let path = generation_dir(&store.dir, number);
     remove_dir(&path)?;
-    let generation = match open(store, &manifest, checkpoint, number, FjallEngine::database) {
+    let generation = match open(store, &manifest, checkpoint, number) {
         Ok(generation) => generation,
         Err(error) => {
             remove_dir(&path)?;
@@ -37,12 +37,11 @@ pub(super) fn install(store: &Inner, checkpoint: &Path) -> Result<CheckpointMani
     replaced.map(|()| manifest)
 }
 
-pub(super) fn open(
+fn open(
     store: &Inner,
     manifest: &CheckpointManifest,
     checkpoint: &Path,
     number: u64,
-    open_database: fn(&FjallEngine, &Path) -> Result<Arc<Database>>,
 ) -> Result<Arc<Generation>> {
     let path = generation_dir(&store.dir, number);
     for file in &manifest.files {
@@ -56,6 +55,5 @@ pub(super) fn open(
     }
     sync_dirs(&path)?;
     sync_dir(&store.dir)?;
-    let database = open_database(&store.engine, &path)?;
-    Ok(Generation::new(number, database, store.engine.buffers.inbox().clone(), store.gate.clone()))
+    store.engine.generation(number, store.engine.database(&path)?)
 }

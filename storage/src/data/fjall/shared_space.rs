@@ -19,8 +19,7 @@ use crate::{Error, Result};
 
 /// What the flush of one memtable creates: a table, a version of its tree, and a temporary file.
 const FLUSH_INODES: u64 = 3;
-/// Size of the largest merge: fjall merges a level with the overlapping part of the next, in tables of 64
-/// MiB.
+/// The most space that is reserved for a merge. A larger merge starts only if the disk has ample space.
 const LARGEST_MERGE: u64 = 1 << 30;
 /// Interval at which waiting writes poll the free space.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -78,9 +77,15 @@ impl SharedSpace {
         self.queued_flushes.store(count, Ordering::Relaxed);
     }
 
-    /// Counts one more sealed memtable.
-    pub(super) fn queue_flush(&self) {
-        self.queued_flushes.fetch_add(1, Ordering::Relaxed);
+    /// Returns the size up to which a merge may be extended.
+    pub(super) fn max_merge_bytes(&self, path: &Path) -> u64 {
+        let withheld = self.withheld_bytes.load(Ordering::Relaxed);
+        LARGEST_MERGE.max(free(path).bytes.saturating_sub(withheld) / 2)
+    }
+
+    /// Returns whether the node is stopping.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.merges().stopped
     }
 
     /// Returns whether there are enough inodes for a checkpoint of `tables` tables. A checkpoint needs hardly

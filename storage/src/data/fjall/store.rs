@@ -6,19 +6,25 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::dirs::{remove_dir, sync_dir};
 use super::engine::FjallEngine;
-use super::generation::{Gate, Generation, close_gate};
+
 use super::import::FjallImport;
 use super::inner::Inner;
+use super::log_journal::{self, LogJournal};
 use super::view::FjallView;
 use super::workarounds::journal;
-use super::{checkpoint, pointer, pointer::generation_dir, renew, restore};
+use super::write_buffers::IDLE_REPLAY_BYTES;
+use super::{checkpoint, legacy, pointer, pointer::generation_dir, restore};
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,
 };
 use crate::disk::RealDisk;
+use crate::log::RaftLogStorage;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
+
+/// Bytes of a journal that are read at a time.
+const REPEATED_BYTES: u64 = 1 << 20;
 
 /// The data of one shard replica, on Fjall. Opened by [`FjallEngine::open`].
 #[derive(Debug)]
@@ -63,6 +69,15 @@ impl FjallEngine {
 }
 
 impl FjallData {
+    /// Closes the store without a flush. Its database is removed when the last view is dropped.
+    pub(crate) fn discard(&self) {
+        let generation = self.inner.serving.write().unpoisoned().take();
+        if let Some(generation) = generation {
+            self.inner.engine.buffers.deregister(&generation);
+            generation.retire();
+        }
+    }
+
     fn open(engine: Arc<FjallEngine>, dir: &Path) -> Result<Arc<Self>> {
         std::fs::create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
         let number = match pointer::read(dir)? {
@@ -79,7 +94,7 @@ impl FjallData {
             let what = "store: the active generation is missing".to_owned();
             return Err(Error::Corrupt { path, offset: 0, what });
         }
-        let closed = check_journals(dir, number)?;
+        let closed = legacy::check(dir, number)?;
         if !pointer::spoiled(dir).is_empty() {
             pointer::switch(dir, number)?;
         }
@@ -93,20 +108,19 @@ impl FjallData {
             remove_dir(&generation_dir(dir, other))?;
         }
         remove_dir(&staging)?;
-        for linked in [checkpoint::LINKED_DIR, renew::LINKED_DIR] {
+        for linked in checkpoint::LINKED_DIRS {
             remove_dir(&dir.join(linked))?;
             remove_dir(&dir.join(linked).with_extension("partial"))?;
         }
-        let gate = Arc::new(Gate::default());
-        let generation = Generation::new(number, database, engine.buffers.inbox().clone(), gate.clone());
+        let generation = engine.generation(number, database)?;
         engine.buffers.register(&generation);
         let inner = Inner {
             engine,
             dir: dir.to_owned(),
             serving: RwLock::new(Some(generation)),
-            gate,
+            gate: Mutex::default(),
             writer: WriterLock::default(),
-            checkpointing: Mutex::default(),
+
             operations: Arc::default(),
             written_bytes: AtomicU64::new(0),
             written_rows: AtomicU64::new(0),
@@ -114,35 +128,6 @@ impl FjallData {
             next_generation: AtomicU64::new(number + 1),
         };
         Ok(Arc::new(FjallData { inner: Arc::new(inner) }))
-    }
-}
-
-/// Checks the journals of generation `number` against the clean-close marker. Returns whether nothing was
-/// written since a clean close.
-pub(super) fn check_journals(dir: &Path, number: u64) -> Result<bool> {
-    let path = generation_dir(dir, number);
-    let journals = journal::inspect(&path)?;
-    if journals.is_empty() {
-        let what = "database: it has no journal, so its sequence numbers would restart".to_owned();
-        return Err(Error::Corrupt { path, offset: 0, what });
-    }
-    let closed = match pointer::read_closed(dir) {
-        // The marker only provides an additional check of the journals.
-        Err(error @ (Error::Corrupt { .. } | Error::Format { .. })) => {
-            tracing::warn!(%error, "unreadable clean-close marker; skipping the journal length check");
-            None
-        }
-        read => read?,
-    };
-    let Some((_, closed)) = closed.filter(|(generation, _)| *generation == number) else { return Ok(false) };
-    // A journal that no longer exists was flushed.
-    match journals.iter().find(|journal| journal.number == closed.number) {
-        Some(journal) if journal.bytes < closed.bytes => Err(Error::Corrupt {
-            path: path.join(format!("{}.jnl", journal.number)),
-            offset: journal.bytes,
-            what: format!("fjall journal: it was valid up to {} when it was closed", closed.bytes),
-        }),
-        _ => Ok(journals.last() == Some(&closed)),
     }
 }
 
@@ -174,7 +159,7 @@ impl ApplicationDataStorage for FjallData {
 
     fn write_as(&self, writer: &mut Writer<'_>, batch: WriteBatch, durability: Durability) -> Result<()> {
         writer.assert_of(&self.inner.writer);
-        renew::grow(&self.inner, writer);
+
         writer.wrote(&batch);
         let (puts, deletes) = batch.count();
         let taken = self.inner.write(batch, durability);
@@ -183,17 +168,48 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn write_behind(&self) {
-        let inner = &self.inner;
-        let _alone = (inner.checkpointing.lock().unpoisoned(), inner.lock_writer(), close_gate(&inner.gate));
-        if let Some(generation) = inner.serving() {
-            generation.write_behind(&inner.engine.shared_workers.flushes);
+        let _writer = self.inner.writer.lock();
+        self.inner.serving().inspect(|generation| generation.write_behind());
+    }
+
+    fn journal_in(&self, log: Arc<dyn RaftLogStorage>) -> Result<()> {
+        let mut writer = self.inner.writer.lock();
+        let generation = self.inner.writable()?;
+        if generation.writes().has_log() {
+            return Ok(());
+        }
+        let mut last = log_journal::stored_position(&*self.view())?;
+        let journal = LogJournal::new(log.clone(), last);
+        if log.state().purged.is_some_and(|purged| purged.index > last) {
+            return Err(log_journal::missing(&self.inner.dir, last + 1));
+        }
+        // The tables are ahead of a log that has lost unsynced entries.
+        if last > 0 {
+            journal.purge()?;
+        }
+        generation.writes().journal_in(journal)?;
+        writer.forget();
+        loop {
+            let entries = log.read(last + 1, u64::MAX, REPEATED_BYTES);
+            let entries = self.inner.poison_on_error(entries)?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            for entry in entries {
+                last += 1;
+                let batch =
+                    self.inner.poison_on_error(log_journal::batch_at(last, entry, &self.inner.dir))?;
+                let bytes = batch.bytes();
+                generation.writes().repeat(batch);
+                self.inner.engine.buffers.written(&generation, bytes);
+            }
         }
     }
 
     fn sync(&self) -> Result<()> {
         self.inner.operations.syncs.add(1);
         let generation = self.inner.writable()?;
-        self.inner.poison_on_error(generation.sync())
+        self.inner.poison_on_error(generation.writes().sync())
     }
 
     fn import(&self) -> Result<Box<dyn DataImport>> {
@@ -211,7 +227,7 @@ impl ApplicationDataStorage for FjallData {
             return DataStatistics { operations, ..DataStatistics::default() };
         };
         let (db, state) = (generation.db(), generation.state());
-        let memtables: u64 = Keyspace::ALL.iter().map(|&keyspace| db.memtable_sizes(keyspace).all).sum();
+
         let mut rows = db.approximate_rows();
         for keyspace in Keyspace::ALL {
             rows[keyspace.slot()] += state.changes(keyspace).map(|changes| changes.len() as u64).sum::<u64>();
@@ -219,7 +235,7 @@ impl ApplicationDataStorage for FjallData {
         DataStatistics {
             rows,
             bytes: db.size_bytes() + state.bytes(),
-            unflushed_bytes: memtables + state.bytes(),
+            unflushed_bytes: db.trees().memtable_bytes() + state.bytes(),
             tables: db.trees().tables(),
             operations,
         }
@@ -251,9 +267,12 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn give_back(&self) -> Result<()> {
-        self.inner.writable()?.release_memtables();
-        let _one = self.inner.checkpointing.lock().unpoisoned();
-        renew::renew(&self.inner)
+        let generation = self.inner.writable()?;
+        generation.release_tables();
+        // A flush frees the journal, unless that is the caller's log.
+        let has_journal = generation.writes().has_log() || !generation.writes().has_left_legacy();
+        let journaled = generation.state().active.written_bytes + generation.db().trees().memtable_bytes();
+        if has_journal && journaled >= IDLE_REPLAY_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn close(&self) -> Result<()> {
@@ -264,14 +283,11 @@ impl ApplicationDataStorage for FjallData {
 impl SnapshotCapableStorage for FjallData {
     fn checkpoint_as(&self, target: &Path, request: &CheckpointRequest) -> Result<CheckpointManifest> {
         let inner = &self.inner;
-        let _one = inner.checkpointing.lock().unpoisoned();
         let generation = inner.writable()?;
-        let take = |gate: &Gate| checkpoint::take(&inner.dir, generation.db(), gate, target, request);
-        let manifest = match generation.behind() {
-            // Writes go to the buffer, so they need not wait.
-            Some(behind) => behind.flush_then(|| take(&Gate::default()))?,
-            None => take(&inner.gate)?,
-        };
+        // Writes go to the buffer, so they need not wait.
+        let manifest = generation
+            .writes()
+            .flush_then(|| checkpoint::take(&inner.dir, generation.db(), target, request))?;
         inner.operations.checkpoints.add(1);
         Ok(manifest)
     }

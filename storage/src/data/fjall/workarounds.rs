@@ -5,7 +5,6 @@
 //! that behavior changes. The version of fjall is pinned. After an upgrade, a failing test means that its
 //! workaround must be adapted, or is no longer needed.
 
-pub(super) mod batches;
 pub(super) mod cache;
 pub(crate) mod current_dir;
 pub(super) mod empty;
@@ -15,10 +14,12 @@ pub(crate) mod journal;
 pub(super) mod layout;
 pub(super) mod links;
 pub(super) mod merge_watch;
+pub(super) mod merges;
 pub(crate) mod mirror;
 mod old_versions;
 pub(crate) mod rotation;
 pub(super) mod shared_workers;
+pub(super) mod table_files;
 pub(super) mod tables;
 pub(super) mod trees;
 pub(crate) mod version_files;

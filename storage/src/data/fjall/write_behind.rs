@@ -1,55 +1,132 @@
-//! Turns the buffer of a store into tables, without the journal. After a crash, the database holds exactly the
-//! batches up to some flush, and the caller repeats the others from its log.
+//! The write path of a store. A batch goes to a journal and to the buffer, and a flush turns the buffer into tables.
+//! After a crash, the tables hold exactly the batches up to some flush, and the journal repeats the others.
+//!
+//! The journal is the node's log ([`LogJournal`]), the caller's own log, or the [legacy](super::legacy) files.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use super::buffer::{Buffer, Published};
-use super::database::{Database, SMALL_BYTES};
-use super::pointer;
-use super::workarounds::{journal, tables};
-use crate::data::{Durability, Keyspace, WriteBatch};
+use super::buffer::Published;
+use super::database::Database;
+use super::legacy::{self, LegacyJournal};
+use super::log_journal::LogJournal;
+use super::workarounds::tables::{self, Atomicity};
+use super::write_buffers::IDLE_REPLAY_BYTES;
+use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// At a close, a smaller buffer goes to the journal. That takes one sync, where tables take about thirty.
-const JOURNALED_BYTES: u64 = 1 << 20;
+/// A flush takes about thirty syncs. While more stores than this are open, a small buffer is therefore left to its
+/// journal at a close.
+const FLUSHED_AT_CLOSE: usize = 64;
 
-/// Flushes the buffer of one database.
+/// Journals and flushes the batches of one database.
 pub(super) struct WriteBehind {
     db: Arc<Database>,
     published: Arc<Published>,
-    /// Locked during a flush.
-    journal: Mutex<Journal>,
+    /// Whether the store is closed. Locked during a flush, before `journals`.
+    is_closed: Mutex<bool>,
+    /// Locked while a batch is on its way to the buffer.
+    journals: Mutex<Journals>,
     /// Cleared by every flush, so that a request made during one causes no second, small flush.
     is_requested: AtomicBool,
     failure: OnceLock<Error>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Journal {
-    /// It may hold batches from before the buffer.
-    InUse,
-    /// It was truncated while fjall has it open, and must not be written again.
-    Emptied,
-    /// The clean-close marker describes it.
-    Closed,
+/// At most one of them is in use. With neither, the caller has a log.
+struct Journals {
+    legacy: LegacyJournal,
+    log: Option<LogJournal>,
 }
 
 impl WriteBehind {
-    pub(super) fn new(db: Arc<Database>, published: Arc<Published>) -> Self {
-        WriteBehind {
+    pub(super) fn new(db: Arc<Database>, published: Arc<Published>) -> Result<Self> {
+        let journals = Journals { legacy: LegacyJournal::open(db.path())?, log: None };
+        Ok(WriteBehind {
             db,
             published,
-            journal: Mutex::new(Journal::InUse),
+            is_closed: Mutex::new(false),
+            journals: Mutex::new(journals),
             is_requested: AtomicBool::new(false),
             failure: OnceLock::new(),
-        }
+        })
     }
 
     /// Fails once a flush or a merge has failed.
     pub(super) fn check(&self) -> Result<()> {
         self.failure.get().map_or_else(|| self.db.check(), |error| Err(error.as_poison()))
+    }
+
+    /// Returns whether the legacy journal was given up.
+    pub(super) fn has_left_legacy(&self) -> bool {
+        self.journals().legacy.is_left()
+    }
+
+    pub(super) fn has_log(&self) -> bool {
+        self.journals().log.is_some()
+    }
+
+    /// Gives up the legacy journal. Returns `false` if that takes effect only with the next flush.
+    pub(super) fn leave_legacy(&self) -> bool {
+        let legacy = &mut self.journals().legacy;
+        legacy.leave();
+        !legacy.is_in_use()
+    }
+
+    /// Sends all further batches to the node's log. The caller must exclude writes.
+    ///
+    /// # Errors
+    /// Those of a flush. The legacy journal then stays in use.
+    pub(super) fn journal_in(&self, log: LogJournal) -> Result<()> {
+        if self.journals().legacy.has_batches() {
+            self.flush_then(|| Ok(()))?;
+        }
+        // A flush on another thread may not have removed the legacy files yet.
+        let _no_flush = self.is_closed.lock().unpoisoned();
+        self.check()?;
+        let mut journals = self.journals();
+        journals.legacy.leave();
+        journals.log = Some(log);
+        Ok(())
+    }
+
+    /// Adds the next batch that the node's log already has.
+    pub(super) fn repeat(&self, batch: WriteBatch) {
+        let mut journals = self.journals();
+        journals.log.iter_mut().for_each(|log| log.last += 1);
+        self.published.write(batch);
+    }
+
+    /// Writes a batch. With a journal, it is durable before it is visible.
+    pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
+        self.check()?;
+        if !batch.operations.is_empty() {
+            let mut journals = self.journals();
+            let is_journaled = journals.log.is_some() || journals.legacy.is_in_use();
+            match &mut *journals {
+                Journals { log: Some(log), .. } => log.append(&batch, durability, self.db.space())?,
+                Journals { legacy, .. } if is_journaled => legacy.append(&self.db, &batch, durability)?,
+                Journals { .. } => {}
+            }
+            self.published.write(batch);
+            if is_journaled {
+                return Ok(());
+            }
+        }
+        if durability == Durability::Now { self.sync() } else { Ok(()) }
+    }
+
+    /// Makes all batches so far durable.
+    pub(super) fn sync(&self) -> Result<()> {
+        let journals = self.journals();
+        match &*journals {
+            Journals { log: Some(log), .. } => log.sync(),
+            Journals { legacy, .. } if legacy.is_in_use() => legacy.sync(),
+            Journals { .. } => {
+                drop(journals);
+                self.flush_then(|| Ok(()))
+            }
+        }
     }
 
     pub(super) fn request_flush(&self) {
@@ -60,13 +137,13 @@ impl WriteBehind {
         if self.is_requested.load(Ordering::Relaxed) { self.flush_then(|| Ok(())) } else { Ok(()) }
     }
 
-    /// Makes all batches so far durable, and calls `then` before any later batch can reach the database.
+    /// Writes all batches so far to tables, and calls `then` before any later batch can reach them.
     ///
     /// # Errors
     /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush_then<T>(&self, then: impl FnOnce() -> Result<T>) -> Result<T> {
-        let mut journal = self.journal.lock().unpoisoned();
-        if *journal == Journal::Closed {
+        let is_closed = self.is_closed.lock().unpoisoned();
+        if *is_closed {
             return Err(Error::Closed);
         }
         self.check()?;
@@ -74,69 +151,56 @@ impl WriteBehind {
         if !self.db.has_space_to_flush(bytes) {
             return Err(Error::Full { path: self.db.path().to_owned() });
         }
-        if *journal == Journal::InUse {
-            self.db.flush()?;
-            *journal = Journal::Emptied;
-            self.fail_on_error(self.empty_journal())?;
-        }
-        if bytes > 0 {
-            self.fail_on_error(self.add_tables(&self.published.seal()))?;
+        if bytes > 0 || self.journals().legacy.has_batches() {
+            self.add_tables().map_err(|error| self.failure.get_or_init(|| error).as_poison())?;
         }
         self.is_requested.store(false, Ordering::Relaxed);
         then()
     }
 
-    /// Stores the buffer, if the disk has space for it. There must be no further writes.
-    pub(super) fn close(&self) -> Result<()> {
-        let stored = self.store_at_close();
-        *self.journal.lock().unpoisoned() = Journal::Closed;
-        stored
+    /// Makes the batches durable without their log, if that is cheap and the disk has space. There must be no further
+    /// writes.
+    pub(super) fn close(&self, generation: u64, open_stores: usize) -> Result<()> {
+        let is_small = self.published.get().active.written_bytes < IDLE_REPLAY_BYTES;
+        let stored = if !self.has_left_legacy() || (is_small && open_stores > FLUSHED_AT_CLOSE) {
+            Ok(())
+        } else {
+            self.flush_then(|| Ok(()))
+        };
+        *self.is_closed.lock().unpoisoned() = true;
+        match stored {
+            Ok(()) | Err(Error::Full { .. }) => self.check()?,
+            failed => return failed,
+        }
+        let legacy = &self.journals().legacy;
+        if legacy.is_in_use() { legacy.close(generation) } else { Ok(()) }
     }
 
-    fn store_at_close(&self) -> Result<()> {
-        let journal = self.journal.lock().unpoisoned();
-        self.check()?;
-        let bytes = self.published.get().bytes();
-        if bytes == 0 || !self.db.has_space_to_flush(bytes) {
-            return Ok(());
-        }
-        if *journal == Journal::Emptied
-            || bytes >= JOURNALED_BYTES
-            || self.db.stored_bytes()? >= SMALL_BYTES / 2
-        {
-            drop(journal);
-            return self.flush_then(|| Ok(()));
-        }
-        let mut batch = WriteBatch::default();
-        for (keyspace, changes) in Keyspace::ALL.into_iter().zip(&self.published.seal().changes) {
-            batch
-                .operations
-                .extend(changes.iter().map(|(key, value)| (keyspace, key.clone(), value.clone())));
-        }
-        self.fail_on_error(self.db.write(batch, Durability::Later))?;
-        self.published.release_sealed(self.db.trees());
-        Ok(())
-    }
-
-    fn empty_journal(&self) -> Result<()> {
-        self.db.path().parent().map_or(Ok(()), pointer::remove_closed)?;
-        journal::truncate_all(self.db.path())
-    }
-
-    fn add_tables(&self, buffer: &Buffer) -> Result<()> {
+    fn add_tables(&self) -> Result<()> {
         let trees = self.db.trees();
-        tables::add(trees, &buffer.changes)?;
-        self.published.release_sealed(trees);
-        // Fjall's own workers could merge the tables concurrently.
-        if self.db.is_small() {
-            trees.drop_deleted_history()?;
+        trees.flush_memtables()?;
+        let unsynced = self.journals().legacy.unsynced();
+        if let Some(path) = unsynced {
+            let synced = std::fs::File::open(&path).and_then(|file| file.sync_data());
+            synced.map_err(|error| Error::io("fsync", path, error))?;
         }
+        let mut journals = self.journals();
+        let (legacy, log) = (journals.legacy.seal()?, journals.log.clone());
+        log.iter().for_each(|log| self.published.write(log.position_row()));
+        let (buffer, sequence) = (self.published.seal(), trees.next_sequence());
+        drop(journals);
+        let atomicity = if legacy.is_empty() { Atomicity::Undo } else { Atomicity::Journal };
+        tables::add(trees, &buffer.changes, sequence, atomicity)?;
+        self.published.release_sealed(trees);
+        legacy::remove(&legacy)?;
+        log.map_or(Ok(()), |log| log.purge())?;
+        trees.drop_deleted_history()?;
         self.published.forget_versions(trees);
         self.db.merge_soon();
         Ok(())
     }
 
-    fn fail_on_error(&self, outcome: Result<()>) -> Result<()> {
-        outcome.map_err(|error| self.failure.get_or_init(|| error).as_poison())
+    fn journals(&self) -> MutexGuard<'_, Journals> {
+        self.journals.lock().unpoisoned()
     }
 }

@@ -49,7 +49,17 @@ impl<'a> Records<'a> {
             Change::Truncate(last) => {
                 push(0, RecordKind::Truncate, u8::from(last.is_none()), last.unwrap_or(0), &[]);
             }
-            Change::Purge(upto) => push(upto.term, RecordKind::Purge, 0, upto.index, &[]),
+            Change::Summary { vote, bounds } => {
+                if let Some(vote) = vote {
+                    push(0, RecordKind::Vote, 0, 0, vote);
+                }
+                if let Some(upto) = bounds.purged {
+                    push(upto.term, RecordKind::Purge, 0, upto.index, &[]);
+                }
+                let (detail, last) =
+                    bounds.last.map_or((record::END_OF_EMPTY, 0), |last| (record::END, last.index));
+                push(0, RecordKind::Truncate, detail, last, &[]);
+            }
             Change::CommittedAt(committed) => {
                 let LogPosition { term, index } = committed.unwrap_or(LogPosition { term: 0, index: 0 });
                 push(term, RecordKind::Committed, u8::from(committed.is_none()), index, &[]);

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::record;
 use crate::log::GroupId;
+use crate::repair::one_byte;
 
 /// Alignment of frames, and size of a segment header.
 pub(super) const BLOCK: usize = 512;
@@ -242,6 +243,25 @@ impl FrameHeader {
         })
     }
 
+    /// Corrects a single corrupt byte in each header of the consecutive frames of a segment. Returns the offset of the
+    /// last such frame.
+    pub(super) fn correct_all(segment: &mut [u8], nonce: u64, sequence: u64) -> Option<u64> {
+        let (mut place, mut corrected) = (LogOffset { sequence, offset: BLOCK as u64 }, None);
+        loop {
+            if FrameHeader::decode(segment, nonce, place).is_none() && correct(segment, nonce, place) {
+                corrected = Some(place.offset);
+            }
+            let Some(frame) = FrameHeader::decode(segment, nonce, place) else { return corrected };
+            place.offset = frame.end();
+        }
+    }
+
+    /// Returns the nonce in what may be a frame header of this segment.
+    pub(super) fn claimed_nonce(block: &[u8], sequence: u64) -> Option<u64> {
+        (block.len() >= FRAME_HEADER && block[..8] == FRAME_MAGIC && u64_at(block, 24) == sequence)
+            .then(|| u64_at(block, 16))
+    }
+
     /// Returns the records if all their checksums are valid and match the body checksum.
     pub(super) fn records<'a>(&self, segment: &'a [u8]) -> Option<Vec<Placed<'a>>> {
         let mut offset = self.body_offset();
@@ -269,6 +289,24 @@ impl FrameHeader {
     pub(super) fn body_offset(&self) -> usize {
         self.place.offset as usize + Self::header_bytes(self.slots.len())
     }
+}
+
+/// Corrects the single corrupt byte of a frame header that fits into one block.
+fn correct(segment: &mut [u8], nonce: u64, place: LogOffset) -> bool {
+    let Some(block) = segment.get_mut(place.offset as usize..).and_then(|rest| rest.get_mut(..BLOCK)) else {
+        return false;
+    };
+    let is_sound = |block: &[u8]| {
+        let header = (u32_at(block, 88) as usize)
+            .checked_mul(SLOT)
+            .and_then(|slots| block[16..].get(..slots.checked_add(FRAME_HEADER - 16)?));
+        block[..8] == FRAME_MAGIC
+            && u64_at(block, 16) == nonce
+            && header.is_some_and(|header| xxh3_64(header) == u64_at(block, 8))
+    };
+    let is_similar =
+        u64_at(block, 16) == nonce || FrameHeader::claimed_nonce(block, place.sequence).is_some();
+    is_similar && !is_sound(block) && one_byte(block, is_sound)
 }
 
 #[cfg(test)]

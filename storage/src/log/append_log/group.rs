@@ -1,6 +1,7 @@
 //! Locations of a group's records in the segments.
 
 use super::frame::LogOffset;
+
 use super::record::RECORD_HEADER;
 use crate::log::group;
 use crate::log::window::EntryLocation;

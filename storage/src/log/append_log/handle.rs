@@ -12,7 +12,7 @@ use super::{reader, record, writer};
 use crate::log::cache::cost;
 use crate::log::options::MAX_SEGMENT_BYTES;
 use crate::log::window::check_truncates;
-use crate::log::{Durable, LogEntry, LogPosition, LogState, LogStatistics, RaftLogStorage};
+use crate::log::{Durable, LogEntry, LogPosition, LogState, LogStatistics, RaftLogStorage, SyncPolicy};
 use crate::{Error, Result};
 
 /// A handle to one group in the node log.
@@ -40,23 +40,20 @@ impl GroupLog {
         Ok(item)
     }
 
-    fn freed(&self, bytes: u64) {
-        self.shared.cached_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
-impl RaftLogStorage for GroupLog {
-    fn state(&self) -> LogState {
-        self.group.lock().window.bounds()
-    }
-
-    fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
+    fn queue_entries(
+        &self,
+        policy: Option<SyncPolicy>,
+        entries: Vec<LogEntry>,
+        durable: Durable,
+    ) -> Result<()> {
         let mut state = self.group.lock();
         state.window.check_follows(&entries)?;
         self.shared.check_space()?;
         let bytes: u64 = entries.iter().map(cost).sum();
-        let item = self
-            .item(Change::Append { entries: Arc::new(entries), stamp: state.window.stamp }, Some(durable))?;
+        let item = self.item(
+            Change::Append { entries: Arc::new(entries), stamp: state.window.stamp, policy },
+            Some(durable),
+        )?;
         self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
         let queued = self.shared.enqueue(&mut state, |state| {
             if let Change::Append { entries, .. } = &item.change {
@@ -68,6 +65,30 @@ impl RaftLogStorage for GroupLog {
             self.freed(bytes);
         }
         queued
+    }
+
+    fn freed(&self, bytes: u64) {
+        self.shared.cached_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+impl RaftLogStorage for GroupLog {
+    fn state(&self) -> LogState {
+        self.group.lock().window.bounds()
+    }
+
+    fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
+        self.queue_entries(None, entries, durable)
+    }
+
+    fn append_under(&self, policy: SyncPolicy, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
+        self.queue_entries(Some(policy), entries, durable)
+    }
+
+    fn payload_bytes(&self, from: u64, to: u64) -> u64 {
+        let window = &self.group.lock().window;
+        let entries = (from.max(window.first)..to).map_while(|index| window.get(index));
+        entries.map(|entry| u64::from(entry.payload_bytes)).sum()
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
@@ -101,11 +122,11 @@ impl RaftLogStorage for GroupLog {
         if state.window.purged.is_some_and(|purged| upto.index <= purged.index) {
             return Ok(());
         }
-        let item = self.item(Change::Purge(upto), None)?;
+
         let mut freed = 0;
         self.shared.enqueue(&mut state, |state| {
             freed = state.window.purge(upto);
-            [item]
+            [Queued::summary(&self.group, state)]
         })?;
         drop(state);
         self.freed(freed);

@@ -66,6 +66,7 @@ pub(super) fn run(shared: &Arc<LogShared>) {
 /// # Errors
 /// [`Error::Full`] if no progress is possible until disk space is freed.
 pub(super) fn round(shared: &Arc<LogShared>) -> Result<bool> {
+    shared.segments.drop_outsized()?;
     shared.segments.reclaim()?;
     let is_stalled = shared.stalled.load(Ordering::Relaxed);
     match if is_stalled { shared.segments.prepare_for_writer() } else { shared.segments.prepare() } {
@@ -121,7 +122,7 @@ fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
 /// would fill. A segment filled by moving is at least about half full, so moving everything always ends below
 /// the threshold and the janitor becomes idle.
 fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
-    let used = shared.segments.used_count();
+    let used = shared.segments.sealed_bytes() / shared.segments.size() + 1;
     let live: u64 = groups.iter().map(|group| group.lock().live_bytes() + GROUP_BYTES).sum();
     let half = (shared.segments.size() - 2 * MARK_RESERVE_BYTES) / 2;
     let filled = live.div_ceil(half);
@@ -190,13 +191,8 @@ fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<
 
 /// Returns the changes that rewrite the vote and positions of a group.
 fn state_items(group: &Arc<Group>, state: &mut GroupState) -> Vec<Queued> {
-    let vote = state.vote.clone().map(Change::Vote);
-    let purged = state.window.purged.map(Change::Purge);
-    let committed = (state.committed.is_some() && !state.committed_queued).then_some(Change::Committed);
-    state.committed_queued |= committed.is_some();
-    [vote, purged, committed]
-        .into_iter()
-        .flatten()
-        .map(|change| Queued::new(Some(Arc::clone(group)), change, None))
-        .collect()
+    let has_committed = state.committed.is_some() && !state.committed_queued;
+    state.committed_queued |= has_committed;
+    let committed = has_committed.then(|| Queued::new(Some(Arc::clone(group)), Change::Committed, None));
+    [Queued::summary(group, state)].into_iter().chain(committed).collect()
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::group::{EntryPlace, Group};
+use super::group::{EntryPlace, Group, GroupState};
 use super::record::record_bytes;
 use crate::log::commit::Waiting;
-use crate::log::{Durable, GroupId, LogEntry, LogPosition, always_synced};
+use crate::log::{Durable, GroupId, LogEntry, LogPosition, LogState, SyncPolicy, always_synced};
 
 /// A change to be written to disk.
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub(super) enum Change {
     Append {
         entries: Arc<Vec<LogEntry>>,
         stamp: u32,
+        /// Overrides the policy of the log.
+        policy: Option<SyncPolicy>,
     },
     /// Live entries of a segment that is to be freed, with their current locations.
     Move {
@@ -22,7 +24,12 @@ pub(super) enum Change {
     },
     Vote(Bytes),
     Truncate(Option<u64>),
-    Purge(LogPosition),
+    /// A purge, or a copy of the last one. It repeats the vote and the end of the log, so that recovery needs no
+    /// earlier record of the group except its entries.
+    Summary {
+        vote: Option<Bytes>,
+        bounds: LogState,
+    },
     /// The group's committed position at the time of writing; the writer turns it into `CommittedAt`.
     Committed,
     /// The committed position to write.
@@ -62,6 +69,12 @@ impl Queued {
         Queued { group, change, durable, bytes, slots }
     }
 
+    /// Returns the summary of a group in this state.
+    pub(super) fn summary(group: &Arc<Group>, state: &GroupState) -> Self {
+        let change = Change::Summary { vote: state.vote.clone(), bounds: state.window.bounds() };
+        Queued::new(Some(Arc::clone(group)), change, None)
+    }
+
     pub(super) fn id(&self) -> Option<GroupId> {
         self.group.as_ref().map(|group| group.id)
     }
@@ -69,7 +82,7 @@ impl Queued {
 
 impl Waiting for Queued {
     fn is_lazy(&self) -> bool {
-        matches!(self.change, Change::Purge(_) | Change::Committed | Change::CommittedAt(_))
+        matches!(self.change, Change::Summary { .. } | Change::Committed | Change::CommittedAt(_))
     }
 
     fn closes(&self) -> bool {
@@ -87,11 +100,13 @@ impl Change {
             Change::Append { entries, .. } => entries.iter().map(|e| record_bytes(e.payload.len())).sum(),
             Change::Move { entries } => entries.iter().map(|(e, _)| record_bytes(e.payload.len())).sum(),
             Change::Vote(vote) => record_bytes(vote.len()),
-            Change::Truncate(_)
-            | Change::Purge(_)
-            | Change::Committed
-            | Change::CommittedAt(_)
-            | Change::Remove => record_bytes(0),
+            Change::Summary { vote, bounds } => {
+                let vote = vote.as_ref().map_or(0, |vote| record_bytes(vote.len()));
+                vote + (1 + usize::from(bounds.purged.is_some())) * record_bytes(0)
+            }
+            Change::Truncate(_) | Change::Committed | Change::CommittedAt(_) | Change::Remove => {
+                record_bytes(0)
+            }
             Change::Sync | Change::Oldest(_) | Change::Close => 0,
         }
     }
@@ -110,7 +125,10 @@ impl Change {
         match self {
             Change::Append { entries, .. } => runs(entries.iter().map(|entry| entry.position.term)),
             Change::Move { entries } => runs(entries.iter().map(|(entry, _)| entry.position.term)),
-            Change::Purge(position) | Change::CommittedAt(Some(position)) => vec![position.term],
+            Change::Summary { bounds, .. } => {
+                runs([0].into_iter().chain(bounds.purged.map(|purged| purged.term)))
+            }
+            Change::CommittedAt(Some(position)) => vec![position.term],
             Change::Sync | Change::Oldest(_) | Change::Close => Vec::new(),
             Change::Vote(_)
             | Change::Truncate(_)
@@ -120,11 +138,13 @@ impl Change {
         }
     }
 
-    /// Returns whether the change must be synced regardless of the sync policy.
-    pub(super) fn always_synced(&self, group: Option<GroupId>) -> bool {
+    /// Returns whether the change must be synced in a log with this policy.
+    pub(super) fn is_synced(&self, group: Option<GroupId>, of_log: SyncPolicy) -> bool {
         match self {
-            Change::Append { entries, .. } => always_synced(group, entries),
-            Change::Purge(_) | Change::Committed | Change::CommittedAt(_) => false,
+            Change::Append { entries, policy, .. } => {
+                policy.unwrap_or(of_log) != SyncPolicy::None || always_synced(group, entries)
+            }
+            Change::Summary { .. } | Change::Committed | Change::CommittedAt(_) => of_log != SyncPolicy::None,
             Change::Move { .. }
             | Change::Vote(_)
             | Change::Truncate(_)

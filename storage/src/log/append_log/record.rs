@@ -13,6 +13,11 @@ pub(super) const RECORD_HEADER: usize = 20;
 /// Maximum number of slots in a frame.
 pub(super) const SLOTS: usize = 1 << 24;
 
+/// The detail of a truncation that removes nothing: it ends a summary, and its index is the last of the group.
+pub(super) const END: u8 = 2;
+/// The same for a group that has never had an entry.
+pub(super) const END_OF_EMPTY: u8 = 3;
+
 /// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]

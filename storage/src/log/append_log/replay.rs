@@ -3,6 +3,8 @@
 //! An invalid frame below the durable position of any later valid frame is damage. If its header is readable,
 //! only the groups listed there are damaged; otherwise the open fails. Any other invalid frame is the torn
 //! tail: neither it nor any later frame was acknowledged.
+//!
+//! A group is not damaged if a later summary shows that it needs nothing from that frame or before it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use bytes::Bytes;
 
 use super::frame::{BLOCK, CLOSED, FrameHeader, LogOffset, Placed, VERSION};
 use super::group::{EntryPlace, EntryRef, GroupState};
-use super::record::{Record, RecordKind, UnknownKind, entry_kind};
+use super::record::{END, END_OF_EMPTY, Record, RecordKind, UnknownKind, entry_kind};
 use super::segments::{Found, Segment, open_segment};
 use crate::disk::Disk;
 use crate::log::window::{EntryLocation, Window};
@@ -39,6 +41,8 @@ pub(super) struct Recovered {
     pub oldest: u64,
     /// The last frame was written by `close`.
     pub closed: bool,
+    /// The last segment has frames after `end`, which a continuation in it could bring back.
+    pub has_torn_frames: bool,
 }
 
 /// Reads all segments in order.
@@ -47,7 +51,8 @@ pub(super) fn recover(disk: &dyn Disk, found: &Found) -> Result<Recovered> {
     scan.run()?;
     let Scan { mut out, replay, .. } = scan;
     for (id, group) in replay {
-        if out.damaged.contains_key(&id) {
+        if let Some(error) = out.damaged.get(&id) {
+            tracing::error!(%error, group = id.0, "acknowledged log entries are damaged");
             continue;
         }
         match group.finish() {
@@ -84,6 +89,9 @@ impl Scan<'_> {
             if segment.spoiled {
                 self.note_blemish(path, 0, "byte in a segment header, groups: none");
             }
+            if let Some(offset) = segment.spoiled_frame {
+                self.note_blemish(path, offset, "byte in a frame header, groups: none");
+            }
             let head =
                 FrameHeader::decode(&bytes, segment.nonce, LogOffset { sequence, offset: BLOCK as u64 });
             if !head.is_some_and(|head| self.follows(&head)) {
@@ -96,6 +104,11 @@ impl Scan<'_> {
             let segment = Arc::new(segment);
             self.out.used.insert(sequence, Arc::clone(&segment));
             let stop = self.scan_segment(&segment, &bytes, &sequences[n + 1..])?;
+            let rest = bytes.get(self.out.end.offset as usize..).unwrap_or_default().chunks(BLOCK);
+            self.out.has_torn_frames = self.out.end.sequence != sequence
+                || rest
+                    .into_iter()
+                    .any(|block| FrameHeader::claimed_nonce(block, sequence) == Some(segment.nonce));
             if let Some(bad) = stop {
                 self.out.end = bad;
                 cut = Some(n + 1);
@@ -212,8 +225,9 @@ impl Scan<'_> {
         let names: Vec<String> = frame.groups().iter().map(|group| group.0.to_string()).collect();
         let what = format!("frame, groups: {}", names.join(", "));
         let error = Error::Corrupt { path: segment.path.clone(), offset: frame.place.offset, what };
-        tracing::error!(%error, "acknowledged log entries are damaged");
         for group in frame.groups() {
+            let replay = self.replay.entry(group).or_default();
+            (replay.damaged_at, replay.state.committed) = (Some(frame.place), None);
             self.out.damaged.entry(group).or_insert_with(|| error.clone());
         }
     }
@@ -230,7 +244,13 @@ impl Scan<'_> {
                 self.out.damaged.remove(&slot.group);
                 self.replay.remove(&slot.group);
             } else {
-                self.replay.entry(slot.group).or_default().take(slot.term, &record, place);
+                let replay = self.replay.entry(slot.group).or_default();
+                replay.take(slot.term, &record, place);
+                if replay.outlives_damage(&record)
+                    && let Some(Error::Corrupt { path, offset, .. }) = self.out.damaged.remove(&slot.group)
+                {
+                    self.note_blemish(&path, offset, "frame that is no longer needed, groups: none");
+                }
             }
         }
         Ok(())
@@ -260,6 +280,8 @@ struct Replay {
     state: GroupState,
     purged: Option<LogPosition>,
     entries: BTreeMap<u64, EntryRef>,
+    /// The last damaged frame that had records of the group.
+    damaged_at: Option<LogOffset>,
 }
 
 impl Replay {
@@ -301,9 +323,25 @@ impl Replay {
         }
     }
 
+    /// Returns whether this record ends a summary after which the state is exact despite the damage: the summary has
+    /// repeated the vote and the bounds, and every entry within them was written after the damaged frame.
+    fn outlives_damage(&mut self, record: &Record<'_>) -> bool {
+        let Some(damaged_at) = self.damaged_at.filter(|_| record.kind == RecordKind::Truncate) else {
+            return false;
+        };
+        let is_later = |entry: &EntryRef| matches!(entry.at, EntryLocation::At(at) if LogOffset { sequence: at.sequence, offset: at.offset.into() } > damaged_at);
+        let count = match (record.detail, self.purged) {
+            (END, Some(purged)) => record.index.checked_sub(purged.index),
+            (END_OF_EMPTY, None) => Some(0),
+            _ => None,
+        };
+        let is_exact = count == Some(self.entries.len() as u64) && self.entries.values().all(is_later);
+        self.damaged_at.take_if(|_| is_exact).is_some()
+    }
+
     /// Returns the state, or the first missing index.
     fn finish(self) -> Result<GroupState, u64> {
-        let Replay { mut state, purged, entries } = self;
+        let Replay { mut state, purged, entries, .. } = self;
         let first = match purged {
             Some(purged) => purged.index.saturating_add(1),
             None => entries.keys().next().copied().unwrap_or(0),

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use super::frame::{LogOffset, SegmentHeader};
+use super::frame::{FrameHeader, LogOffset, SegmentHeader};
 use crate::disk::{self, Disk, DiskFile, Margin, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::repair::one_byte;
@@ -25,6 +25,8 @@ const SPARE: &str = ".spare";
 const FIRST_BYTES: u64 = 2 << 20;
 /// The size of new segments doubles when the log would fill this many of the larger ones.
 const GROWTH_SEGMENTS: u64 = 4;
+/// Segments get smaller when they are this many times as large as needed.
+pub(super) const SHRINK_FACTOR: u64 = 4;
 /// Maximum size of the first segment when opening on a full disk; enough for votes and deletes until space is
 /// freed.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -39,6 +41,8 @@ pub(super) struct Segment {
     pub file: Arc<dyn DiskFile>,
     /// One byte of the header was corrupt when it was read.
     pub spoiled: bool,
+    /// A frame whose header had a single corrupt byte when it was read.
+    pub spoiled_frame: Option<u64>,
     /// The file is known to have been written before.
     pub is_reused: bool,
 }
@@ -77,7 +81,7 @@ pub(super) struct Segments {
     dir: PathBuf,
     /// The open mode of the active segment.
     mode: OpenMode,
-    /// The size of new segments, which only grows, up to `max_bytes`.
+    /// The size of new segments, up to `max_bytes`.
     bytes: AtomicU64,
     max_bytes: u64,
     reserve: usize,
@@ -135,10 +139,9 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found> {
     Ok(found)
 }
 
-/// Returns the size of a new segment for a log with these segments.
-fn next_size(used: &BTreeMap<u64, Arc<Segment>>, max_bytes: u64) -> u64 {
-    let share = used.values().map(|segment| segment.bytes).sum::<u64>() / GROWTH_SEGMENTS;
-    max_bytes.min(1 << share.max(FIRST_BYTES).ilog2())
+/// Returns the size of the segments of a log of `bytes` bytes.
+fn size_for(bytes: u64, max_bytes: u64) -> u64 {
+    max_bytes.min(1 << (bytes / GROWTH_SEGMENTS).max(FIRST_BYTES).ilog2())
 }
 
 fn random() -> u64 {
@@ -174,7 +177,7 @@ impl Segments {
                 // The page cache is faster for writers that do not wait for the disk.
                 SyncPolicy::None => OpenMode::Write,
             },
-            bytes: AtomicU64::new(next_size(&used, max_bytes)),
+            bytes: AtomicU64::new(size_for(used.values().map(|segment| segment.bytes).sum(), max_bytes)),
             max_bytes,
             reserve: options.reserve_segments,
             keep: AtomicU64::new(0),
@@ -217,6 +220,55 @@ impl Segments {
         self.used.read().unpoisoned().values().map(|segment| segment.bytes.min(size)).sum::<u64>() / size
     }
 
+    /// Returns the size of the segments before the active one.
+    pub(super) fn sealed_bytes(&self) -> u64 {
+        self.used.read().unpoisoned().values().rev().skip(1).map(|segment| segment.bytes).sum()
+    }
+
+    /// Returns whether the next prepared segment has at least `bytes`.
+    pub(super) fn has_ready(&self, bytes: u64) -> bool {
+        self.pool().ready.front().is_some_and(|next| next.bytes >= bytes)
+    }
+
+    /// Makes new segments smaller if they are far too large for a log of `bytes` bytes. Returns whether the active
+    /// segment is too large too.
+    pub(super) fn shrink_to(&self, bytes: u64) -> bool {
+        let wanted = size_for(bytes, self.max_bytes);
+        if SHRINK_FACTOR * wanted <= self.size() {
+            self.bytes.store(wanted, Ordering::Relaxed);
+        }
+        let used = self.used.read().unpoisoned();
+        used.values().next_back().is_some_and(|active| active.bytes >= SHRINK_FACTOR * self.size())
+    }
+
+    /// Removes the prepared segments and spares that are larger than new ones, unless the disk could not replace them.
+    pub(super) fn drop_outsized(&self) -> Result<()> {
+        let (_alone, size) = (self.preparing.lock().unpoisoned(), self.size());
+        let mut pool = self.pool();
+        let is_outsized = |bytes: u64| bytes > size;
+        // The next segment may have been made for a large frame, and the last never is.
+        let has_outsized =
+            pool.ready.back().is_some_and(|last| is_outsized(last.bytes)) && pool.needed_bytes == 0;
+        if !has_outsized && !pool.spares.iter().any(|spare| is_outsized(spare.bytes)) {
+            return Ok(());
+        }
+        drop(pool);
+        if !self.has_free(self.keep.load(Ordering::Relaxed) + size * self.reserve as u64) {
+            return Ok(());
+        }
+        pool = self.pool();
+        let spares: Vec<_> = pool.spares.extract_if(.., |spare| is_outsized(spare.bytes)).collect();
+        let ready = if has_outsized { std::mem::take(&mut pool.ready) } else { VecDeque::new() };
+        pool.next_sequence = ready.front().map_or(pool.next_sequence, |next| next.sequence);
+        drop(pool);
+        // Newest first, so that the sequence numbers never have a gap.
+        for segment in ready.iter().rev() {
+            self.disk.remove(&segment.path)?;
+            self.disk.sync_dir(&self.dir)?;
+        }
+        spares.iter().try_for_each(|spare| self.disk.remove(&spare.path))
+    }
+
     pub(super) fn ready_count(&self) -> usize {
         self.pool().ready.len()
     }
@@ -240,13 +292,12 @@ impl Segments {
         let segment = pool.has_next().then(|| pool.ready.pop_front())??;
         pool.needed_bytes = 0;
         drop(pool);
-        let mut used = self.used.write().unpoisoned();
-        used.insert(segment.sequence, Arc::clone(&segment));
-        self.bytes.fetch_max(next_size(&used, self.max_bytes), Ordering::Relaxed);
+        self.used.write().unpoisoned().insert(segment.sequence, Arc::clone(&segment));
+        self.bytes.fetch_max(size_for(self.used_count() * self.size(), self.max_bytes), Ordering::Relaxed);
         Some(segment)
     }
 
-    /// Reactivates the last segment of a cleanly closed log.
+    /// Reactivates the last segment of a log, which has no frame after its last valid one.
     pub(super) fn reactivate(&self, found: &Segment) -> Result<Arc<Segment>> {
         let file = self.disk.open(&found.path, self.mode)?;
         let segment = Arc::new(Segment { path: found.path.clone(), file, ..*found });
@@ -324,7 +375,16 @@ impl Segments {
         self.disk.rename(spare, &path)?;
         self.disk.sync_dir(&self.dir)?;
         let file = self.disk.open(&path, self.mode)?;
-        let segment = Arc::new(Segment { sequence, nonce, bytes, path, file, spoiled: false, is_reused });
+        let segment = Arc::new(Segment {
+            sequence,
+            nonce,
+            bytes,
+            path,
+            file,
+            spoiled: false,
+            spoiled_frame: None,
+            is_reused,
+        });
         let mut pool = self.pool();
         pool.next_sequence = pool.next_sequence.max(sequence + 1);
         match pool.ready.front_mut().filter(|next| next.sequence == sequence) {
@@ -411,8 +471,8 @@ pub(super) fn spare_path(dir: &Path) -> PathBuf {
     dir.join(format!("{:016x}{SPARE}", random()))
 }
 
-/// Opens a segment, rejecting a file whose header does not match its name. A single corrupt header byte is
-/// corrected in memory only.
+/// Opens a segment, rejecting a file whose header does not match its name. A single corrupt byte in its
+/// header or in that of a frame is corrected in memory only.
 pub(super) fn open_segment(
     disk: &dyn Disk,
     path: &Path,
@@ -446,5 +506,15 @@ pub(super) fn open_segment(
         return Err(corrupt("segment name or length, groups: all"));
     }
     let SegmentHeader { nonce, bytes, .. } = header;
-    Ok(Segment { sequence, nonce, bytes, path: path.to_owned(), file, spoiled, is_reused: false })
+    let spoiled_frame = FrameHeader::correct_all(into, nonce, sequence);
+    Ok(Segment {
+        sequence,
+        nonce,
+        bytes,
+        path: path.to_owned(),
+        file,
+        spoiled,
+        spoiled_frame,
+        is_reused: false,
+    })
 }

@@ -26,6 +26,8 @@ pub(super) struct LogShared {
     pub cached_bytes: AtomicU64,
     /// Bytes of records that are queued but not yet written.
     pub waiting_bytes: AtomicU64,
+    /// Bytes written since the log was last asked to shrink.
+    pub recent_bytes: AtomicU64,
     /// The pending changes do not fit in the active segment, and no other segment is ready.
     pub stalled: AtomicBool,
     /// Segments below this sequence are not needed for recovery.
@@ -60,6 +62,7 @@ impl LogShared {
             durable_oldest: AtomicU64::new(oldest),
             cached_bytes: AtomicU64::new(0),
             waiting_bytes: AtomicU64::new(0),
+            recent_bytes: AtomicU64::new(0),
             stalled: AtomicBool::new(false),
             collecting: AtomicBool::new(false),
             janitor: Mutex::new(JanitorCall { wanted: true, over: false }),
@@ -100,6 +103,17 @@ impl LogShared {
         self.waiting_bytes.fetch_add(item.bytes as u64, Ordering::Relaxed);
         queue.push(item);
         Ok(())
+    }
+
+    /// Queues a summary of every group, so that a salvage knows where each ends. Does nothing on a full disk.
+    pub(super) fn summarize(&self) {
+        let groups: Vec<_> = self.groups.read().unpoisoned().values().cloned().collect();
+        for group in groups.iter().filter(|_| self.space() == LogSpace::Ample) {
+            let mut state = group.lock();
+            let summary = state.holds_a_record().then(|| Queued::summary(group, &state));
+            // This fails only if the group or the log has ended.
+            let _ = self.enqueue(&mut state, |_| summary);
+        }
     }
 
     /// Returns the state of the disk space.

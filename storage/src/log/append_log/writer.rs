@@ -11,7 +11,7 @@ use super::frame::{BodySum, CLOSED, FrameHeader, LogOffset, Slot};
 use super::group::{EntryPlace, Group};
 use super::queue::{Change, Queued};
 use super::record::{SLOTS, record_bytes};
-use super::segments::Segment;
+use super::segments::{SHRINK_FACTOR, Segment};
 use super::shared::LogShared;
 use super::zeroes::Zeroes;
 use crate::Result;
@@ -109,7 +109,10 @@ impl Writer {
         }
         let policy = shared.options.sync;
         let mut count = self.fitting(policy);
-        if count == 0 {
+        // Only a segment that has a frame can be followed by another.
+        let is_outsized = self.segment.bytes >= SHRINK_FACTOR * shared.segments.size()
+            && self.offset > super::frame::BLOCK as u64;
+        if count == 0 || (is_outsized && shared.segments.has_ready(segment_bytes_for(&self.backlog[0]))) {
             let Some(next) = shared.segments.take(segment_bytes_for(&self.backlog[0])) else {
                 return Ok(Step { stalled: true, ..Step::default() });
             };
@@ -119,15 +122,14 @@ impl Writer {
             assert!(count > 0, "the new segment has space for the first item");
         }
         self.current.extend(self.backlog.drain(..count));
-        let sync = idle
-            || policy != SyncPolicy::None
-            || self.current.iter().any(|item| item.change.always_synced(item.id()));
+        let sync = idle || self.current.iter().any(|item| item.change.is_synced(item.id(), policy));
         let body_offset = self.write(sync)?;
         if sync {
             shared.durable_oldest.store(self.oldest, Ordering::Release);
         }
         let written: usize = self.current.iter().map(|item| item.bytes).sum();
         shared.waiting_bytes.fetch_sub(written as u64, Ordering::Relaxed);
+        shared.recent_bytes.fetch_add(self.offset - body_offset, Ordering::Relaxed);
         let fired = self.complete(body_offset);
         self.evictable.evict(&shared.cached_bytes, shared.options.cache_bytes);
         Ok(Step { wrote: true, stalled: false, fired })
@@ -272,7 +274,7 @@ impl Writer {
             let Some(group) = item.group else { continue };
             let mut state = group.lock();
             match item.change {
-                Change::Append { entries, stamp } => {
+                Change::Append { entries, stamp, .. } => {
                     for entry in entries.iter() {
                         state.window.written(entry.position.index, stamp, EntryPlace::new(at));
                         at.offset += record_bytes(entry.payload.len()) as u64;
@@ -291,7 +293,7 @@ impl Writer {
                     continue;
                 }
                 Change::Vote(_) => state.own.vote = sequence,
-                Change::Purge(_) => state.own.purged = sequence,
+                Change::Summary { .. } => (state.own.vote, state.own.purged) = (sequence, sequence),
                 Change::Committed | Change::CommittedAt(_) => state.own.committed = sequence,
                 Change::Truncate(_) | Change::Remove | Change::Sync | Change::Oldest(_) | Change::Close => {}
             }

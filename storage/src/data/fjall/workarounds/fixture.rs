@@ -30,8 +30,7 @@ pub(super) fn put(trees: &Trees, key: &str) {
 /// Writes a key, and flushes it to a new table.
 pub(super) fn put_table(trees: &Trees, key: &str) {
     put(trees, key);
-    assert!(rotation::seal(&trees.keyspaces[0]));
-    trees.flush_sealed(&trees.keyspaces[0]).unwrap();
+    trees.flush_memtables().unwrap();
 }
 
 pub(super) fn has(trees: &Trees, key: &str) -> bool {

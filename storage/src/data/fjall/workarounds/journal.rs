@@ -1,4 +1,4 @@
-//! Checks a database's journals, before fjall opens it, for corruption that fjall does not report.
+//! The format of fjall's journals, and the checks for corruption that fjall does not report.
 //!
 //! Cause: fjall stops replaying a journal at the first entry that it cannot decode and truncates the rest
 //! (fjall, `journal/reader.rs`), so one flipped bit silently discards every later batch. If there is no journal
@@ -6,7 +6,8 @@
 //! - a journal in which a valid batch follows an invalid one is corrupt, unless the invalid one has zeroes up
 //!   to the end of a page, which is what a power failure leaves of pages that were never synced;
 //! - everything recorded at a clean close must still exist;
-//! - a database must have a journal, even an empty one.
+//! - a database must have a journal, even an empty one;
+//! - a torn tail is truncated first, because fjall refuses to open if the tear is inside a value.
 //!
 //! Limitation: after an unclean shutdown, a corrupt last batch cannot be distinguished from a torn one.
 //!
@@ -16,13 +17,17 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::ops::Range;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
+use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::trees::Trees;
+use crate::data::{MAX_VALUE_BYTES, WriteBatch};
 use crate::disk::{self, Disk, RealDisk};
+use crate::repair::one_bit;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -33,6 +38,7 @@ const CLEAR: u8 = 4;
 const START_BYTES: usize = 13;
 const TRAILER: &[u8] = b"FJL\x03";
 const PAGE_BYTES: usize = 4096;
+const SECTOR_BYTES: usize = 512;
 /// Minimum run of zeroes at the end of a page that counts as a hole.
 const HOLE_BYTES: usize = 16;
 
@@ -90,19 +96,100 @@ pub(crate) fn write_again(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Durably empties the journals of an open database, oldest first. All their batches must be in tables.
+/// Truncates the torn tail of the newest journal of a database that was [inspected](inspect).
 ///
-/// Fjall replays the rows that are newer than all tables of their keyspace (`recover` in `db.rs`). An old row would
-/// thus return once a tombstone that bypassed the journal has been merged away.
-pub(crate) fn truncate_all(dir: &Path) -> Result<()> {
-    for (_, path) in journals(dir)? {
-        match File::options().write(true).truncate(true).open(&path).and_then(|file| file.sync_all()) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            truncated => truncated.map_err(|error| Error::io("truncate", path, error))?,
+/// # Errors
+/// [`Error::Locked`] if the database is open, or any disk error.
+pub(crate) fn cut_tail(dir: &Path) -> Result<()> {
+    let Some((_, path)) = journals(dir)?.pop() else { return Ok(()) };
+    let _turn = one_in_memory();
+    let bytes = read_data(&path)?;
+    let end = valid_prefix(&bytes);
+    if bytes[end..].iter().all(|byte| *byte == 0) {
+        return Ok(());
+    }
+    let _lock = RealDisk.lock(&dir.join("lock"))?;
+    let file = File::options().write(true).open(&path);
+    let truncated = file.and_then(|file| file.set_len(end as u64).and_then(|()| file.sync_all()));
+    truncated.map_err(|error| Error::io("truncate", path, error))
+}
+
+/// Encodes the next batch of a database. All its operations have one sequence number, so only the last on each key is
+/// kept.
+pub(crate) fn encode(batch: &WriteBatch, trees: &Trees) -> Vec<u8> {
+    let mut operations: Vec<_> = batch.operations.iter().rev().collect();
+    operations.sort_by_key(|(keyspace, key, _)| (*keyspace, key));
+    operations.dedup_by_key(|(keyspace, key, _)| (*keyspace, key));
+    let mut bytes = vec![START];
+    bytes.put_u32_le(operations.len() as u32);
+    bytes.put_u64_le(trees.next_sequence());
+    for (keyspace, key, value) in operations {
+        bytes.put_slice(&[ITEM, u8::from(value.is_none()), 0]);
+        bytes.put_u64_le(trees.keyspaces[keyspace.slot()].id());
+        bytes.put_u16_le(key.len() as u16);
+        let value = value.as_deref().unwrap_or_default();
+        bytes.put_u32_le(value.len() as u32);
+        bytes.put_u32_le(value.len() as u32);
+        bytes.put_slice(key);
+        bytes.put_slice(value);
+    }
+    let checksum = xxh3_64(&bytes[START_BYTES..]);
+    bytes.put_u8(END);
+    bytes.put_u64_le(checksum);
+    bytes.put_slice(TRAILER);
+    bytes
+}
+
+/// A row of a journal.
+pub(super) struct Item {
+    pub(super) tree: u64,
+    pub(super) sequence: u64,
+    pub(super) key: Bytes,
+    /// `None` is a delete.
+    pub(super) value: Option<Bytes>,
+}
+
+/// Passes the rows of all readable batches of a journal to `visit`. Returns whether acknowledged batches were
+/// skipped. All batches up to `closed` were acknowledged.
+pub(super) fn salvage(mut bytes: Vec<u8>, closed: u64, mut visit: impl FnMut(Item)) -> bool {
+    let (mut at, mut has_gap) = (0, false);
+    loop {
+        if let Some(end) = batch_end(&bytes, at) {
+            items(&bytes[at..end]).for_each(&mut visit);
+            at = end;
+            continue;
+        }
+        if at as u64 >= closed && check_rest(&bytes, at).is_ok() {
+            return has_gap;
+        }
+        let next = (at + 1..bytes.len()).find(|&at| batch_end(&bytes, at).is_some());
+        let end = next.unwrap_or_else(|| bytes.len().min(closed as usize)).max(at);
+        if !one_bit(&mut bytes[at..end], |batch| batch_end(batch, 0).is_some()) {
+            let Some(next) = next else { return true };
+            (at, has_gap) = (next, true);
         }
     }
-    // A journal that fjall has just removed must not return either.
-    RealDisk.sync_dir(dir)
+}
+
+/// Iterates over the rows of a valid batch.
+fn items(batch: &[u8]) -> impl Iterator<Item = Item> {
+    let mut at = START_BYTES;
+    std::iter::from_fn(move || {
+        let &[ITEM, kind, codec] = batch.get(at..at + 3)? else { return None };
+        let (tree, sequence) = (array(batch, at + 3)?, array(batch, 5)?);
+        let length = MAX_VALUE_BYTES.min(u32::from_le_bytes(array(batch, at + 13)?) as usize);
+        let key_end = at + 21 + usize::from(u16::from_le_bytes(array(batch, at + 11)?));
+        let end = key_end + u32::from_le_bytes(array(batch, at + 17)?) as usize;
+        let (key, stored) = (batch.get(at + 21..key_end)?, batch.get(key_end..end)?);
+        let value = if codec == 0 { stored.to_vec() } else { lz4_flex::decompress(stored, length).ok()? };
+        at = end;
+        Some(Item {
+            tree: u64::from_le_bytes(tree),
+            sequence: u64::from_le_bytes(sequence),
+            key: Bytes::copy_from_slice(key),
+            value: (kind == 0).then(|| value.into()),
+        })
+    })
 }
 
 /// Returns the disk usage of a database's journals, in bytes.
@@ -126,26 +213,6 @@ pub(crate) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
     let _turn = one_in_memory();
     let bytes = valid_prefix(&read_data(&path)?) as u64;
     Ok(Some(JournalEnd { number, bytes }))
-}
-
-/// Appends the batches of a journal whose sequence numbers are in `sequences` to `into`. Batches after that
-/// range may be added to the journal concurrently.
-///
-/// # Errors
-/// [`Error::Corrupt`] if the journal is corrupt before its end.
-pub(crate) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Vec<u8>) -> Result<()> {
-    let _turn = one_in_memory();
-    let bytes = read_data(journal)?;
-    let mut at = 0;
-    while let Some(end) = batch_end(&bytes, at) {
-        let sequence = array(&bytes, at + 5).map(u64::from_le_bytes);
-        if sequence.is_some_and(|sequence| sequences.contains(&sequence)) {
-            into.extend_from_slice(&bytes[at..end]);
-        }
-        at = end;
-    }
-    let path = journal.to_owned();
-    check_rest(&bytes, at).map_err(|what| Error::Corrupt { path, offset: at as u64, what })
 }
 
 /// Returns the journals of a database, sorted by number.
@@ -209,7 +276,7 @@ fn check_rest(bytes: &[u8], end: usize) -> Result<(), String> {
     let Some(next) = (end + 1..bytes.len()).find(|&at| batch_end(bytes, at).is_some()) else {
         return Ok(());
     };
-    if has_hole(bytes, end, next) {
+    if has_hole(bytes, end, next) || lacks_sector(bytes, end, next) {
         return Ok(());
     }
     Err(format!("fjall journal: invalid batch, followed by a valid one at {next}"))
@@ -223,6 +290,13 @@ fn has_hole(bytes: &[u8], from: usize, to: usize) -> bool {
         let tail = page.saturating_sub(HOLE_BYTES).max(from);
         bytes.get(tail..page).is_some_and(|tail| tail.len() == HOLE_BYTES && tail.iter().all(|b| *b == 0))
     })
+}
+
+/// Returns whether a sector has only zeroes between `from` and `to`, like one that a torn write left out.
+fn lacks_sector(bytes: &[u8], from: usize, to: usize) -> bool {
+    let first_end = (from / SECTOR_BYTES + 1) * SECTOR_BYTES;
+    let mut ends = (first_end..=to).step_by(SECTOR_BYTES);
+    ends.any(|end| bytes[from.max(end - SECTOR_BYTES)..end].iter().all(|byte| *byte == 0))
 }
 
 /// Returns the end of the batch at `start`, if it is valid.

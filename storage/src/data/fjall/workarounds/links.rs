@@ -1,30 +1,23 @@
 //! Assembles a copy of an open database from hard links to its files.
 //!
 //! Cause: fjall has no checkpoints. All files of a tree are immutable or replaced by name (lsm-tree,
-//! `version/persist.rs`), so a link freezes them. Under the write gate, the version of each tree is linked, its
-//! tables are pinned, and the journals are linked. After the gate is released, the tables are linked, and the
-//! few batches written since the last flush are copied from the journals into a new one. The result is what a
-//! crash at that moment would have left, minus the batches already in tables. No table is read, because fjall
-//! recorded its checksum when writing it.
+//! `version/persist.rs`), so a link freezes them. No table is read, because fjall recorded its checksum when writing
+//! it.
 
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::sync::Mutex;
 
 use fjall::Keyspace;
 
-use super::journal;
 use super::layout::{FrozenTree, frozen_tree, tree_dir};
 use super::trees::Trees;
 use crate::data::checkpoint::{CheckpointFile, describe};
-use crate::data::fjall::dirs::{copy, create_dir, link, names, remove_dir};
+use crate::data::fjall::dirs::{copy, create_dir, link, names};
 use crate::disk::RealDisk;
-use crate::unpoisoned::Unpoisoned;
+
 use crate::{Error, Result};
 
-/// Directory for links to the journals while a checkpoint is created.
-const JOURNALS_DIR: &str = "journals";
 /// Maximum attempts to link a tree. Each flush or compaction that finishes meanwhile changes `current` and
 /// forces a retry.
 const ROUNDS: usize = 1000;
@@ -37,49 +30,19 @@ pub(crate) struct Files {
     pub(crate) others: Vec<String>,
 }
 
-/// Creates the copy in `linked`, and returns the sequence number of its next write and its files. All writes
-/// before the sequence number `since` must be in tables, and writers must hold `gate`.
-pub(crate) fn link_database(
-    database: &Trees,
-    gate: &Mutex<()>,
-    since: u64,
-    linked: &Path,
-) -> Result<(u64, Files)> {
-    let Frozen { sequence, trees } = freeze(database, gate, linked)?;
+/// Creates a copy of the tables in `linked`, and returns its files. No flush may run meanwhile.
+pub(crate) fn link_database(database: &Trees, linked: &Path) -> Result<Files> {
     let mut files = Files::default();
-    for tree in &trees {
-        link_tables(database, tree, linked, &mut files)?;
+    for keyspace in &database.keyspaces {
+        create_dir(&linked.join(tree_dir(keyspace)).join("tables"))?;
+        link_tables(database, &freeze_tree(database, keyspace, linked)?, linked, &mut files)?;
     }
-    drop(trees);
     link_meta_tree(&database.path, linked, &mut files)?;
     copy(&database.path.join("version"), &linked.join("version"))?;
     write(&linked.join("lock"), b"")?;
-    write_journal(linked, &(since..sequence))?;
+    write(&linked.join("0.jnl"), b"")?;
     files.others.extend(["version", "lock", "0.jnl"].map(str::to_owned));
-    Ok((sequence, files))
-}
-
-/// The state captured while writes were blocked.
-struct Frozen<V> {
-    /// Sequence number of the next write.
-    sequence: u64,
-    trees: Vec<FrozenTree<V>>,
-}
-
-/// Captures all trees and journals at one point in time, without syncing.
-fn freeze(database: &Trees, gate: &Mutex<()>, linked: &Path) -> Result<Frozen<impl Sized + use<>>> {
-    let journals = linked.join(JOURNALS_DIR);
-    create_dir(&journals)?;
-    for keyspace in &database.keyspaces {
-        create_dir(&linked.join(tree_dir(keyspace)).join("tables"))?;
-    }
-    let _gate = gate.lock().unpoisoned();
-    for (number, path) in journal::journals(&database.path)? {
-        // If a journal was removed meanwhile, all its contents are in tables.
-        link(&path, &journals.join(format!("{number}.jnl")))?;
-    }
-    let trees = database.keyspaces.iter().map(|keyspace| freeze_tree(database, keyspace, linked));
-    Ok(Frozen { trees: trees.collect::<Result<_>>()?, sequence: database.sequence() })
+    Ok(files)
 }
 
 /// Links the version of a tree that `current` names, and pins its tables.
@@ -121,17 +84,6 @@ fn link_tables<V>(database: &Trees, tree: &FrozenTree<V>, linked: &Path, files: 
     Ok(())
 }
 
-/// Writes a single journal with the batches that may not be in any table.
-fn write_journal(linked: &Path, sequences: &std::ops::Range<u64>) -> Result<()> {
-    let journals = linked.join(JOURNALS_DIR);
-    let mut batches = Vec::new();
-    for (_, path) in journal::journals(&journals)? {
-        journal::copy_batches(&path, sequences, &mut batches)?;
-    }
-    remove_dir(&journals)?;
-    write(&linked.join("0.jnl"), &batches)
-}
-
 /// Links the tree in which fjall records its keyspaces. That tree has no handle and changes only when a
 /// keyspace is created. A table belongs to its version if the version lists the table's id and checksum.
 fn link_meta_tree(database: &Path, partial: &Path, files: &mut Files) -> Result<()> {
@@ -171,7 +123,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).map_err(|error| Error::io("read", path, error))
 }
 
-/// Writes a small file without syncing. It is synced later, when writers are not blocked.
+/// Writes a small file without syncing. It is synced later, with the others.
 fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let written = File::create(path).and_then(|mut file| file.write_all(bytes));
     written.map_err(|error| Error::io("write", path, error))
@@ -183,22 +135,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fjall_opens_a_linked_copy_with_the_tables_and_the_later_batches() {
+    fn fjall_opens_a_linked_copy_with_the_tables_of_that_moment() {
         let dir = tempfile::tempdir().unwrap();
         let (trees, linked) = (fixture::open(&dir.path().join("db")), dir.path().join("linked"));
         fixture::put_table(&trees, "flushed");
-        let since = trees.sequence();
-        fixture::put(&trees, "journaled");
-        let (sequence, files) = link_database(&trees, &Mutex::default(), since, &linked).unwrap();
+        let files = link_database(&trees, &linked).unwrap();
         fixture::put_table(&trees, "later");
         for table in files.tables {
             assert_eq!(describe(&RealDisk, &linked, &table.path).unwrap().xxh3, table.xxh3);
         }
         let copy = fixture::open(&linked);
-        assert_eq!(copy.sequence(), sequence);
-        assert_eq!(
-            ["flushed", "journaled", "later"].map(|key| fixture::has(&copy, key)),
-            [true, true, false]
-        );
+        assert_eq!(["flushed", "later"].map(|key| fixture::has(&copy, key)), [true, false]);
     }
 }

@@ -17,6 +17,9 @@ use crate::disk::Margin;
 /// Bytes that a merge writes between two checks of the free space.
 const MERGE_STEP: u64 = 1 << 20;
 
+/// A node that stops does not wait for a merge in a larger tree.
+const ABANDONED_BYTES: u64 = 512 << 20;
+
 /// Throttles the merges of one keyspace.
 #[derive(Debug)]
 pub(in crate::data::fjall) struct MergeWatch {
@@ -60,7 +63,8 @@ impl CompactionFilter for Merge {
         }
         self.unseen += (item.key().len() + item.value()?.len()) as u64;
         if self.unseen >= MERGE_STEP {
-            if !self.space.wait_for_space(&self.path, self.unseen, Margin::Merge) {
+            let is_abandoned = self.space.is_stopped() && self.begun > Some(ABANDONED_BYTES);
+            if is_abandoned || !self.space.wait_for_space(&self.path, self.unseen, Margin::Merge) {
                 return Err(LsmError::Io(std::io::ErrorKind::StorageFull.into()));
             }
             self.unseen = 0;

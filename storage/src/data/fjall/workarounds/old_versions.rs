@@ -14,8 +14,7 @@ use super::trees::Trees;
 const CLOSES_PER_UPDATE: usize = 10_000;
 
 impl Trees {
-    /// Publishes an unused sequence number, so that older versions can be released. The caller must exclude
-    /// writes; otherwise a partially applied batch with a lower number would become visible.
+    /// Publishes an unused sequence number, so that older versions can be released.
     pub(crate) fn advance(&self) {
         let supervisor = &self.db.supervisor;
         supervisor.snapshot_tracker.publish(supervisor.seqno.next());

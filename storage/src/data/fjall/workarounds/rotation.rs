@@ -18,26 +18,12 @@ pub(crate) const SEALED_LIMIT: usize = 2;
 /// Memtable size limit given to fjall, so large that fjall never rotates on its own.
 const NEVER_ROTATE_BYTES: u64 = 1 << 50;
 
-/// The memtable sizes of one keyspace.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct MemtableSizes {
-    pub(crate) active: u64,
-    /// Total of the active and sealed memtables and of those that an open view still needs.
-    pub(crate) all: u64,
-    pub(crate) sealed: usize,
-}
-
 /// Returns the options of a keyspace that fjall never rotates.
 pub(crate) fn keyspace_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default().max_memtable_size(NEVER_ROTATE_BYTES)
 }
 
-pub(crate) fn memtable_sizes(keyspace: &Keyspace) -> MemtableSizes {
-    let (active, sealed) = (active_bytes(keyspace), sealed_count(keyspace));
-    MemtableSizes { active, all: keyspace.tree.version_memtable_size_sum().max(active), sealed }
-}
-
-/// Returns [`MemtableSizes::active`] without visiting the old versions of the tree.
+/// Returns the size of the active memtable without visiting the old versions of the tree.
 pub(crate) fn active_bytes(keyspace: &Keyspace) -> u64 {
     keyspace.tree.active_memtable().size()
 }
@@ -75,8 +61,7 @@ mod tests {
         fixture::put(&trees, "b");
         rotate(keyspace, dir.path()).unwrap();
         assert_eq!(trees.db.outstanding_flushes(), 1);
-        let MemtableSizes { active, all, sealed } = memtable_sizes(keyspace);
-        assert_eq!((active, all, sealed), (0, 2 * bytes, 2));
+        assert_eq!((active_bytes(keyspace), sealed_count(keyspace)), (0, 2));
     }
 
     #[test]

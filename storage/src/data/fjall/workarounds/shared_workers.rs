@@ -1,8 +1,7 @@
 //! The workers shared by the databases of a node, which may have thousands that are rarely written to.
 //!
 //! Cause: each database starts its own threads, and only a hidden call accepts zero (fjall, `builder.rs`).
-//! These workers flush and merge instead. Only a fjall worker can start a new journal (`worker_tick` in
-//! `worker_pool.rs`), so a database whose journal has grown is reopened with fjall workers (`renew`).
+//! These workers flush and merge instead.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -16,9 +15,9 @@ use crate::{Error, Result};
 /// More than the cores of a small machine, because flushing a small memtable mostly waits for syncs.
 const THREADS: usize = 4;
 
-/// Sets the number of a database's own workers, which may be zero.
-pub(crate) fn with_workers(builder: DatabaseBuilder<Fjall>, workers: usize) -> DatabaseBuilder<Fjall> {
-    builder.worker_threads_unchecked(workers)
+/// Gives a database no workers of its own.
+pub(crate) fn without_workers(builder: DatabaseBuilder<Fjall>) -> DatabaseBuilder<Fjall> {
+    builder.worker_threads_unchecked(0)
 }
 
 /// The worker threads. They exit when this and all [`Member`]s are dropped.
@@ -112,22 +111,25 @@ mod tests {
     use fjall::AbstractTree;
 
     use super::super::fixture;
-    use super::super::trees::MERGE_TABLES;
+    use super::super::merges::Rules;
+    use crate::data::fjall::tiers::MERGE_RUNS;
+
+    const RULES: Rules = Rules { max_bytes: u64::MAX, may_stack: true };
 
     #[test]
     fn a_merge_that_meets_a_full_disk_is_repeated_later() {
         let dir = tempfile::tempdir().unwrap();
         let trees = fixture::open(dir.path());
         let keyspace = &trees.keyspaces[0];
-        // The first table is moved, and the later ones are rewritten.
-        for tables in [1, MERGE_TABLES] {
-            (0..tables).for_each(|_| fixture::put_table(&trees, "key"));
+        // The first merge fills an empty level, and the second includes that level.
+        for _ in 0..2 {
+            (0..MERGE_RUNS).for_each(|_| fixture::put_table(&trees, "key"));
             let next_version = keyspace.path().join(format!("v{}", keyspace.tree.current_version().id() + 1));
             std::os::unix::fs::symlink("/dev/full", &next_version).unwrap();
-            trees.merge_all(0).unwrap();
-            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (tables, true));
+            trees.merge_all(|| RULES).unwrap();
+            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (MERGE_RUNS, true));
             std::fs::remove_file(next_version).unwrap();
-            trees.merge_all(0).unwrap();
+            trees.merge_all(|| RULES).unwrap();
             assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (0, true));
         }
         drop(trees);
@@ -135,18 +137,13 @@ mod tests {
     }
 
     #[test]
-    fn fjall_merges_overlapping_tables_at_the_expected_count() {
+    fn tables_that_do_not_overlap_are_never_rewritten() {
         let dir = tempfile::tempdir().unwrap();
         let trees = fixture::open(dir.path());
-        let add_table = || {
-            fixture::put_table(&trees, "key");
-            trees.merge_all(0).unwrap();
-            trees.keyspaces[0].l0_table_count()
-        };
-        assert_eq!(add_table(), 0, "the first table moves to the last level");
-        for count in 1..MERGE_TABLES {
-            assert_eq!(add_table(), count);
+        for count in 1..=2 * MERGE_RUNS {
+            fixture::put_table(&trees, &format!("{count:02}"));
+            trees.merge_all(|| RULES).unwrap();
+            assert_eq!((trees.keyspaces[0].l0_table_count(), trees.unmerged_runs()), (count, 1));
         }
-        assert_eq!(add_table(), 0);
     }
 }

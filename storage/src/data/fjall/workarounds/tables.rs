@@ -18,16 +18,30 @@ use super::version_files::{CURRENT_BYTES, pointer_to, replace};
 use crate::data::Keyspace;
 use crate::data::fjall::{engine_error, sync_dir};
 use crate::disk::{Disk, RealDisk};
+use crate::repair::one_byte;
 use crate::{Error, Result};
 
 const UNDO: &str = "undo";
 /// Size of a record of the undo file: the id of a tree, and its pointer.
 const RECORD_BYTES: usize = 8 + CURRENT_BYTES;
 
-/// Adds the changes of each keyspace; `None` deletes a key. Durable on return. The memtables and the journal must be
-/// empty. After an error, the database must be reopened.
-pub(crate) fn add(trees: &Trees, changes: &[imbl::OrdMap<Bytes, Option<Bytes>>; 4]) -> Result<()> {
-    let sequence = trees.db.supervisor.seqno.next();
+/// What completes or undoes an interrupted [`add`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Atomicity {
+    /// The file `undo`. Fjall's journals must be empty.
+    Undo,
+    /// Fjall's journals, which durably hold all the changes.
+    Journal,
+}
+
+/// Adds the changes of each keyspace; `None` deletes a key. Durable on return. The memtables must be empty. After an
+/// error, the database must be reopened.
+pub(crate) fn add(
+    trees: &Trees,
+    changes: &[imbl::OrdMap<Bytes, Option<Bytes>>; 4],
+    sequence: u64,
+    atomicity: Atomicity,
+) -> Result<()> {
     let mut runs = Vec::new();
     for ((keyspace, tree), changes) in Keyspace::ALL.into_iter().zip(&trees.keyspaces).zip(changes) {
         // The deletes at the old end of the history get their own table, so that its tables of rows never overlap.
@@ -37,9 +51,12 @@ pub(crate) fn add(trees: &Trees, changes: &[imbl::OrdMap<Bytes, Option<Bytes>>; 
         run.extend(write(tree, changes.iter().skip(apart), sequence)?);
         runs.extend((!run.is_empty()).then_some((tree, run)));
     }
+    if atomicity == Atomicity::Journal || runs.len() < 2 {
+        return register(&runs);
+    }
     // The snapshot keeps the files of these versions, and the frozen trees keep their tables.
     let earlier = (trees.db.snapshot(), trees.keyspaces.each_ref().map(frozen_tree));
-    let registered = register(trees, earlier.1.each_ref().map(|tree| tree.version), &runs);
+    let registered = register_with_undo(trees, earlier.1.each_ref().map(|tree| tree.version), &runs);
     if registered.is_err() {
         // The next open needs the tables, even if a merge replaces them.
         std::mem::forget(earlier);
@@ -65,7 +82,14 @@ fn write<'a>(
     Ok(written.map(|(tables, _)| tables).unwrap_or_default())
 }
 
-fn register(trees: &Trees, versions: [u64; 4], runs: &[(&Tree, Vec<Table>)]) -> Result<()> {
+fn register(runs: &[(&Tree, Vec<Table>)]) -> Result<()> {
+    runs.iter().try_for_each(|(tree, run)| {
+        let registered = tree.tree.register_tables(run, None, None, &[], 0);
+        registered.map_err(|error| engine_error("flush", tree.path(), error.into()))
+    })
+}
+
+fn register_with_undo(trees: &Trees, versions: [u64; 4], runs: &[(&Tree, Vec<Table>)]) -> Result<()> {
     let (path, mut undo) = (trees.path.join(UNDO), Vec::new());
     for (tree, version) in trees.keyspaces.iter().zip(versions) {
         undo.extend(tree.id().to_le_bytes());
@@ -73,10 +97,7 @@ fn register(trees: &Trees, versions: [u64; 4], runs: &[(&Tree, Vec<Table>)]) -> 
     }
     undo.extend(xxh3_64(&undo).to_le_bytes());
     replace(&path, &undo)?;
-    for (tree, run) in runs {
-        let registered = tree.tree.register_tables(run, None, None, &[], 0);
-        registered.map_err(|error| engine_error("flush", tree.path(), error.into()))?;
-    }
+    register(runs)?;
     RealDisk.remove(&path)?;
     sync_dir(&trees.path)
 }
@@ -92,16 +113,29 @@ pub(crate) fn undo(dir: &Path) -> Result<()> {
     }
     let _lock = RealDisk.lock(&dir.join("lock"))?;
     let undo = std::fs::read(&path).map_err(|error| Error::io("read", &path, error))?;
-    let intact =
-        undo.split_last_chunk().filter(|(records, sum)| xxh3_64(records) == u64::from_le_bytes(**sum));
-    let Some((records, _)) = intact else {
-        return Err(Error::Corrupt { path, offset: 0, what: "undo file of a flush".to_owned() });
-    };
-    for (tree, pointer) in records.chunks_exact(RECORD_BYTES).filter_map(<[u8]>::split_first_chunk) {
-        replace(&dir.join(format!("keyspaces/{}/current", u64::from_le_bytes(*tree))), pointer)?;
+    let damaged =
+        || Error::Corrupt { path: path.clone(), offset: 0, what: "undo file of a flush".to_owned() };
+    for (tree, pointer) in pointers(undo).ok_or_else(damaged)? {
+        replace(&dir.join(format!("keyspaces/{tree}/current")), &pointer)?;
     }
     RealDisk.remove(&path)?;
     sync_dir(dir)
+}
+
+/// Returns the pointer that an open will give a tree, if a flush was interrupted.
+pub(super) fn undone_pointer(dir: &Path, tree: u64) -> Option<Vec<u8>> {
+    let pointers = pointers(std::fs::read(dir.join(UNDO)).ok()?)?;
+    pointers.into_iter().find(|(id, _)| *id == tree).map(|(_, pointer)| pointer)
+}
+
+/// Parses an undo file, correcting a single corrupt byte.
+fn pointers(mut undo: Vec<u8>) -> Option<Vec<(u64, Vec<u8>)>> {
+    let is_sound = |undo: &[u8]| {
+        undo.split_last_chunk().is_some_and(|(records, sum)| xxh3_64(records) == u64::from_le_bytes(*sum))
+    };
+    (is_sound(&undo) || undo.len() == 4 * RECORD_BYTES + 8 && one_byte(&mut undo, is_sound)).then_some(())?;
+    let records = undo.chunks_exact(RECORD_BYTES).filter_map(<[u8]>::split_first_chunk);
+    Some(records.map(|(tree, pointer)| (u64::from_le_bytes(*tree), pointer.to_vec())).collect())
 }
 
 #[cfg(test)]
@@ -112,7 +146,9 @@ mod tests {
     use super::*;
 
     fn set(trees: &Trees, value: &'static str) -> Result<()> {
-        add(trees, &std::array::from_fn(|_| imbl::OrdMap::unit(Bytes::from("key"), Some(Bytes::from(value)))))
+        let changes =
+            std::array::from_fn(|_| imbl::OrdMap::unit(Bytes::from("key"), Some(Bytes::from(value))));
+        add(trees, &changes, trees.next_sequence(), Atomicity::Undo)
     }
 
     fn values(trees: &Trees) -> [Vec<u8>; 4] {

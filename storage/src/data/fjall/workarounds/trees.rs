@@ -4,17 +4,16 @@
 //! repeat the steps of `flush/worker.rs` and `compaction/worker.rs` on the hidden tree of a keyspace.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use fjall::{AbstractTree, Database as Fjall, PersistMode, Readable};
+use fjall::{AbstractTree, Database as Fjall, Readable};
 
+use super::merges::{Merges, Rules};
+use super::rotation;
 use crate::data::Keyspace;
 use crate::data::fjall::engine_error;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
-
-/// Number of new tables at which fjall's strategy merges them (lsm-tree, `compaction/leveled/mod.rs`).
-pub(crate) const MERGE_TABLES: usize = 4;
 
 /// Handles of an open database. It stays locked until all clones are dropped.
 #[derive(Clone)]
@@ -22,62 +21,41 @@ pub(crate) struct Trees {
     pub(crate) path: PathBuf,
     pub(crate) keyspaces: [fjall::Keyspace; 4],
     pub(crate) db: Fjall,
-    /// Locked while tables of the history are merged or dropped.
-    history: Arc<Mutex<()>>,
+    merges: Arc<[Merges; 4]>,
 }
 
 impl Trees {
     pub(crate) fn new(path: &Path, keyspaces: [fjall::Keyspace; 4], db: Fjall) -> Self {
-        Trees { path: path.to_owned(), keyspaces, db, history: Arc::default() }
+        Trees { path: path.to_owned(), keyspaces, db, merges: Arc::default() }
     }
 
-    pub(crate) fn sync(&self) -> Result<()> {
-        self.db.persist(PersistMode::SyncAll).map_err(|error| engine_error("fsync", &self.path, error))
+    /// Returns the size of the memtables, which hold what fjall has replayed from its journals.
+    pub(crate) fn memtable_bytes(&self) -> u64 {
+        let bytes = |keyspace| match rotation::sealed_count(keyspace) {
+            0 => rotation::active_bytes(keyspace),
+            _ => keyspace.tree.version_memtable_size_sum(),
+        };
+        self.keyspaces.iter().map(bytes).sum()
     }
 
-    /// Writes the sealed memtables of a keyspace to a table.
-    ///
-    /// Like fjall's workers, syncs the journal after the memtables were sealed. Otherwise a power failure
-    /// could leave one keyspace's part of a batch in a table and lose the other parts with the journal.
-    pub(crate) fn flush_sealed(&self, keyspace: &fjall::Keyspace) -> Result<()> {
-        let tree = &keyspace.tree;
-        let flushing = tree.get_flush_lock();
-        let mut synced = 0;
-        while synced < tree.sealed_memtable_count() {
-            synced = tree.sealed_memtable_count();
-            self.sync()?;
-        }
-        if synced > 0 {
-            let flushed = tree.flush(&flushing, self.watermark());
-            flushed.map_err(|error| engine_error("flush", &self.path, error.into()))?;
+    /// Writes the memtables to tables. The journals must be durable.
+    pub(crate) fn flush_memtables(&self) -> Result<()> {
+        for keyspace in &self.keyspaces {
+            if rotation::seal(keyspace) || rotation::sealed_count(keyspace) > 0 {
+                let flushed = keyspace.tree.flush(&keyspace.tree.get_flush_lock(), self.watermark());
+                flushed.map_err(|error| engine_error("flush", &self.path, error.into()))?;
+            }
         }
         Ok(())
     }
 
-    /// Merges tables of a keyspace until its strategy finds nothing to do.
-    pub(crate) fn merge(&self, keyspace: &fjall::Keyspace) -> Result<()> {
-        loop {
-            let before = keyspace.tree.current_version().id();
-            let merged = keyspace.tree.compact(keyspace.config.compaction_strategy.clone(), self.watermark());
-            merged.map_err(|error| engine_error("compact", &self.path, error.into()))?;
-            if keyspace.tree.current_version().id() == before {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Merges the tables of all keyspaces. Those of the history are merged only from `history_runs` runs on.
-    pub(crate) fn merge_all(&self, history_runs: usize) -> Result<()> {
-        let merged =
-            Keyspace::ALL.into_iter().zip(&self.keyspaces).try_for_each(|(name, keyspace)| match name {
-                Keyspace::History if keyspace.tree.l0_run_count() < history_runs => Ok(()),
-                Keyspace::History => {
-                    let _history = self.history.lock().unpoisoned();
-                    self.merge(keyspace)
-                }
-                _ => self.merge(keyspace),
-            });
-        match merged {
+    /// Runs the merges that are due in any keyspace.
+    pub(crate) fn merge_all(&self, rules: impl Fn() -> Rules) -> Result<()> {
+        let merged = self.keyspaces.iter().zip(&*self.merges).try_for_each(|(keyspace, merges)| {
+            while keyspace.tree.l0_run_count() > 1 && merges.run(keyspace, rules(), self.watermark())? {}
+            Ok::<_, lsm_tree::Error>(())
+        });
+        match merged.map_err(|error| engine_error("compact", &self.path, error.into())) {
             // The tree keeps its version and its tables (lsm-tree, `compaction/worker.rs`), so the merge is repeated
             // after the next flush.
             Err(error @ Error::Full { .. }) => {
@@ -91,7 +69,7 @@ impl Trees {
     /// Removes the tables of the history that lie before its first row, without rewriting any. All rows must be
     /// durable in tables, and no table may be added meanwhile.
     pub(crate) fn drop_deleted_history(&self) -> Result<()> {
-        let Ok(_history) = self.history.try_lock() else { return Ok(()) };
+        let Ok(_alone) = self.merges[Keyspace::History.slot()].tables.try_write() else { return Ok(()) };
         let history = &self.keyspaces[Keyspace::History.slot()];
         let fail = |error| engine_error("compact", &self.path, error);
         let version = history.tree.current_version();
@@ -128,8 +106,10 @@ impl Trees {
 
     /// Rewrites all tables of all keyspaces.
     pub(crate) fn compact(&self) -> Result<()> {
-        let _history = self.history.lock().unpoisoned();
-        let compacted = self.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
+        let compacted = self.keyspaces.iter().zip(&*self.merges).try_for_each(|(keyspace, merges)| {
+            let _alone = merges.tables.write().unpoisoned();
+            keyspace.major_compact()
+        });
         compacted.map_err(|error| engine_error("compact", &self.path, error))
     }
 
@@ -140,6 +120,11 @@ impl Trees {
     /// Returns the sequence number of the next write.
     pub(crate) fn sequence(&self) -> u64 {
         self.db.supervisor.seqno.get()
+    }
+
+    /// Takes a sequence number for a batch or a flush.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.db.supervisor.seqno.next()
     }
 
     /// Returns the sequence number below which no snapshot can see overwritten data.

@@ -1,0 +1,247 @@
+//! The write buffers of a node. One thread decides which store is flushed next, within a single budget, and stalls
+//! writers when the disk cannot keep up.
+
+use std::cell::LazyCell;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+
+use super::dirs::remove_dir;
+use super::generation::Generation;
+use super::inbox::{Calls, Inbox};
+use super::shared_space::SharedSpace;
+use crate::data::Keyspace;
+use crate::unpoisoned::Unpoisoned;
+
+/// Smaller buffers are not flushed to meet the budget, as that would create too many tables, unless there
+/// are so many buffers that the budget cannot be met otherwise.
+const SMALL_BYTES: u64 = 256 << 10;
+/// Time without a write after which a buffer is idle.
+const IDLE: Duration = Duration::from_secs(30);
+/// Bytes written to a buffer at which it is flushed, to keep the replay of its journal short.
+const REPLAY_BYTES: u64 = 32 << 20;
+/// The same for an idle buffer. A smaller one is cheaper to replay than to flush.
+pub(super) const IDLE_REPLAY_BYTES: u64 = 1 << 20;
+/// Number of unmerged runs of tables at which a buffer waits for the merges, and so eventually stalls its writer.
+const BACKLOG_RUNS: usize = 24;
+/// Bytes written after which the thread measures again.
+const STEP_BYTES: u64 = 1 << 20;
+/// Interval at which a stalled writer checks its buffer.
+const STALL_PAUSE: Duration = Duration::from_millis(5);
+/// Maximum time for which one write is stalled.
+const STALL_DEADLINE: Duration = Duration::from_secs(10);
+/// Interval between attempts to remove replaced tables while a view holds them.
+const RELEASE_PAUSE: Duration = Duration::from_secs(5);
+
+/// State shared by the thread and the stores.
+#[derive(Debug)]
+pub(super) struct WriteBuffers {
+    /// Budget for all buffers. Flushing starts at five eighths of it and writers stall at three quarters; the rest
+    /// is for flushed buffers that a view still holds.
+    most: u64,
+    generations: Mutex<Vec<Weak<Generation>>>,
+    inbox: Arc<Inbox>,
+    space: Arc<SharedSpace>,
+    /// Memory used by all buffers: the last measurement plus the bytes written since.
+    pending: AtomicU64,
+    unseen: AtomicU64,
+    /// The space to reserve for a merge of tables, as last measured.
+    merge: AtomicU64,
+    polled: Condvar,
+}
+
+/// What the thread remembers of a store between two measurements.
+#[derive(Debug, Clone, Copy)]
+struct Seen {
+    written_bytes: u64,
+    last_write: Instant,
+    /// When to try next to remove replaced tables, if there are any.
+    release_at: Option<Instant>,
+}
+
+impl WriteBuffers {
+    /// Creates write buffers with a budget of `most` bytes.
+    pub(super) fn new(most: u64, space: Arc<SharedSpace>) -> Arc<Self> {
+        Arc::new(WriteBuffers {
+            most,
+            generations: Mutex::default(),
+            inbox: Arc::default(),
+            space,
+            pending: AtomicU64::new(0),
+            unseen: AtomicU64::new(0),
+            merge: AtomicU64::new(0),
+            polled: Condvar::new(),
+        })
+    }
+
+    pub(super) fn register(&self, generation: &Arc<Generation>) {
+        self.generations().push(Arc::downgrade(generation));
+    }
+
+    /// Removes a generation, and returns the number of the others. On return, the thread holds no reference to it.
+    pub(super) fn deregister(&self, generation: &Arc<Generation>) -> usize {
+        let mut generations = self.generations();
+        generations.retain(|known| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(generation)));
+        generations.len()
+    }
+
+    /// Returns the inbox of the write-buffer thread.
+    pub(super) fn inbox(&self) -> &Arc<Inbox> {
+        &self.inbox
+    }
+
+    pub(super) fn stop(&self) {
+        self.inbox.stop();
+    }
+
+    /// Counts a write to a generation, and stalls the writer while too much data is waiting to be flushed.
+    pub(super) fn written(&self, generation: &Generation, bytes: u64) {
+        let pending = self.pending.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if self.unseen.fetch_add(bytes, Ordering::Relaxed) + bytes >= STEP_BYTES {
+            self.unseen.store(0, Ordering::Relaxed);
+            self.inbox.poll();
+        }
+        if pending > self.stall_bytes() {
+            self.stall();
+        }
+        // A buffer that cannot be flushed in time must not use up the budget of the others.
+        let deadline = LazyCell::new(|| Instant::now() + STALL_DEADLINE);
+        while generation.state().active.bytes > self.flush_bytes() / 2 && Instant::now() < *deadline {
+            self.inbox.poll();
+            std::thread::park_timeout(STALL_PAUSE);
+        }
+    }
+
+    /// Returns how many bytes a flush of all buffers would write.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.pending.load(Ordering::Relaxed)
+    }
+
+    /// Returns the space to reserve for a merge of tables.
+    pub(super) fn merge_bytes(&self) -> u64 {
+        self.merge.load(Ordering::Relaxed)
+    }
+
+    fn stall_bytes(&self) -> u64 {
+        self.most / 4 * 3
+    }
+
+    fn flush_bytes(&self) -> u64 {
+        self.most / 8 * 5
+    }
+
+    fn stall(&self) {
+        let deadline = Instant::now() + STALL_DEADLINE;
+        let mut inbox = self.inbox.lock();
+        while self.pending.load(Ordering::Relaxed) > self.stall_bytes() && !inbox.stop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            inbox.poll = true;
+            self.inbox.wake();
+            inbox = self.polled.wait_timeout(inbox, left).unpoisoned().0;
+        }
+    }
+
+    fn generations(&self) -> MutexGuard<'_, Vec<Weak<Generation>>> {
+        self.generations.lock().unpoisoned()
+    }
+
+    /// Runs the thread's loop until [`WriteBuffers::stop`] is called.
+    pub(super) fn run(&self) {
+        let mut seen = HashMap::new();
+        loop {
+            let pressed = self.pending.load(Ordering::Relaxed) > self.flush_bytes();
+            let pause = if pressed { Duration::from_millis(2) } else { Duration::from_secs(1) };
+            let Calls { stop, removals, .. } = self.inbox.take(pause);
+            for path in removals {
+                if let Err(error) = remove_dir(&path) {
+                    tracing::warn!(%error, "failed to remove a replaced generation; it stays until the next start");
+                }
+            }
+            if stop {
+                self.polled.notify_all();
+                return;
+            }
+            seen = self.poll(&seen);
+            self.polled.notify_all();
+        }
+    }
+
+    /// Measures all buffers and requests the flushes that are due. Generations are identified by their addresses.
+    fn poll(&self, before: &HashMap<usize, Seen>) -> HashMap<usize, Seen> {
+        let mut known = self.generations();
+        known.retain(|generation| generation.strong_count() > 0);
+        let generations: Vec<_> = known.iter().filter_map(Weak::upgrade).collect();
+        let (budget, now, lacks_space) = (self.flush_bytes(), Instant::now(), self.space.was_wanted());
+        let (mut pending, mut merge, mut flushing) = (0, 0, 0);
+        // The bytes of the buffers whose flush was requested.
+        let mut leaving = 0;
+        let mut candidates = Vec::new();
+        let mut after = HashMap::with_capacity(generations.len());
+        for generation in &generations {
+            let (db, state) = (generation.db(), generation.state());
+            let recovered = db.trees().memtable_bytes();
+            let (bytes, written) = (state.bytes() + recovered, state.active.written_bytes + recovered);
+            let is_flushing = state.sealed.is_some();
+            drop(state);
+            let id = Arc::as_ptr(generation) as usize;
+            let mut seen = Seen::next(before.get(&id), written, now);
+            seen.release(generation, now, lacks_space);
+            after.insert(id, seen);
+            pending += bytes;
+            merge = merge.max(db.merge_bytes());
+            let replay = if now - seen.last_write >= IDLE { IDLE_REPLAY_BYTES } else { REPLAY_BYTES };
+            if is_flushing {
+                flushing += Keyspace::ALL.len() as u64;
+                leaving += bytes;
+            } else if bytes > 0 && db.trees().unmerged_runs() >= BACKLOG_RUNS {
+                db.merge_soon();
+            } else if written >= replay || bytes >= budget / 4 {
+                generation.flush_soon();
+                leaving += bytes;
+            } else if bytes > 0 {
+                candidates.push((bytes, generation));
+            }
+        }
+        self.pending.store(pending, Ordering::Relaxed);
+        self.merge.store(merge, Ordering::Relaxed);
+        self.space.set_queued_flushes(flushing);
+        let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
+        candidates.sort_unstable_by_key(|&(bytes, _)| std::cmp::Reverse(bytes));
+        for (bytes, generation) in candidates {
+            if pending - leaving <= budget || bytes < small {
+                break;
+            }
+            generation.flush_soon();
+            leaving += bytes;
+        }
+        // Drop the references while `known` is still locked: see `deregister`.
+        drop(generations);
+        drop(known);
+        after
+    }
+}
+
+impl Seen {
+    fn next(before: Option<&Seen>, written_bytes: u64, now: Instant) -> Seen {
+        match before {
+            Some(before) if before.written_bytes == written_bytes => *before,
+            _ => Seen { written_bytes, last_write: now, release_at: before.and_then(|seen| seen.release_at) },
+        }
+    }
+
+    /// Removes the tables that a merge has replaced, which would otherwise stay until the next flush.
+    fn release(&mut self, generation: &Generation, now: Instant, lacks_space: bool) {
+        if !generation.db().trees().has_old_versions() {
+            self.release_at = None;
+        } else if self.release_at.is_none() && !lacks_space {
+            self.release_at = Some(now + STALL_PAUSE);
+        } else if lacks_space || self.release_at <= Some(now) {
+            generation.release_tables();
+            self.release_at = Some(now + RELEASE_PAUSE);
+        }
+    }
+}
