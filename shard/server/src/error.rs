@@ -57,6 +57,10 @@ impl From<Error> for Refusal {
             Error::Timeout(_) => Refusal::new(Code::Timeout, error.to_string()),
             Error::Invalid(message) => Refusal::parameter(message),
             Error::Unsupported(message) => Refusal::new(Code::Unsupported, message),
+            Error::Storage(error) if odgm_storage::composite::is_damage(&error) => Refusal::new(
+                Code::Internal,
+                "the stored data is damaged: unless another replica replaces it, stop the node and run `odgm doctor --data DIR --repair`",
+            ),
             Error::Storage(_) | Error::Transport(_) | Error::Internal(_) => {
                 Refusal::new(Code::Internal, "internal error")
             }

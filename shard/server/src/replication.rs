@@ -6,10 +6,12 @@ mod disk_budget;
 mod disk_policy;
 mod factory;
 mod log_clock;
+pub mod memory_policy;
 pub mod mst;
 pub(crate) mod queue;
 pub mod raft;
 mod rid_window;
+pub mod salvage;
 pub mod timeline;
 pub mod volume;
 

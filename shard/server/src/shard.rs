@@ -50,6 +50,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use odgm_storage::data::spill::MemoryBudget;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::timer::BoxFuture;
@@ -183,6 +184,7 @@ impl<R: Runtime> ObjectShard<R> {
             limits: parts.limits.clone(),
             settings: parts.settings.clone(),
             adds_refused: Arc::clone(&adds_refused),
+            memory: std::sync::OnceLock::new(),
             write_rate: WriteRate::default(),
             share: share.clone(),
             deadlines: events.earliest_deadline(),
@@ -268,6 +270,11 @@ impl<R: Runtime> ObjectShard<R> {
         if refused.as_deref() != reason {
             *refused = reason.map(Into::into);
         }
+    }
+
+    /// Makes the shard of a collection in memory reject commands that add data while `budget` is used up.
+    pub fn share_memory(&self, budget: Arc<MemoryBudget>) {
+        self.handler.memory.get_or_init(|| budget);
     }
 
     /// Allows the shard to use these [formats](crate::cluster::formats::common_formats), which all nodes can

@@ -18,7 +18,7 @@ mod vitals;
 mod watch;
 
 pub use condition::Condition;
-pub use host::{Assigned, Disposal, Host, ReplicaFiles};
+pub use host::{Assigned, Disposal, Host, Readable, ReplicaFiles};
 pub use incomplete::WAIT_FOR_OTHERS;
 pub use messages::{NODE_MESSAGE, Request};
 pub use reconfigure::reconfigure;

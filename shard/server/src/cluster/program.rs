@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
 /// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, `partition_by`, series, data without a journal, and captured samples and mirrored writes in the log |
-pub const FORMATS: u32 = MARKED_LOCKS;
+/// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, and several runs in a level of tables |
+pub const FORMATS: u32 = ONE_JOURNAL;
 
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
@@ -26,6 +27,8 @@ pub const APPLICATION_COMMANDS: u32 = 5;
 
 /// The first [`FORMATS`] with [`Upkeep::Upgrade`](crate::state::Upkeep::Upgrade).
 pub const MARKED_LOCKS: u32 = 6;
+/// The first [`FORMATS`] in which the log of a node is the journal of all its replicas.
+pub const ONE_JOURNAL: u32 = 7;
 
 /// The program that a node runs, as reported by the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,6 +20,7 @@ mod options;
 mod pause;
 mod restored;
 mod router;
+pub(crate) mod salvage;
 mod shard;
 mod stamp;
 mod table;

@@ -10,6 +10,7 @@ mod metrics;
 mod options;
 mod reads;
 mod repair;
+pub(crate) mod salvage;
 mod shard;
 mod start;
 mod status;

@@ -7,10 +7,10 @@ use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::handler::RequestHandler;
-use super::quota::is_large_put;
+use super::quota::{is_large_put, is_renewal};
 use super::refusal;
 use crate::cluster::program::APPLICATION_COMMANDS;
-use crate::replication::{Role, queue};
+use crate::replication::{Role, memory_policy, queue};
 use crate::runtime::Runtime;
 use crate::state::{Command, Operation};
 
@@ -109,8 +109,13 @@ impl<R: Runtime> RequestHandler<R> {
         refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
     }
 
-    /// Rejects a command that would exceed the collection's quota.
+    /// Rejects a command that would exceed the collection's quota, or the memory of the node.
     pub(super) fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
+        if let Some(memory) =
+            self.memory.get().filter(|_| command.operation.may_add() && !is_renewal(&command.operation))
+        {
+            memory_policy::admit(&memory.measure())?;
+        }
         let quota = self.limits.borrow().quota;
         let partitions = self.encoder.shard().partitions;
         // The state machine makes the exact decision. A large value is also checked here, to keep it out of

@@ -4,10 +4,11 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use odgm_shard_protocol::protocol::refusal::repartitioning;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal, ReplyEncoder};
+use odgm_storage::data::spill::MemoryBudget;
 use odgm_transport::session::Query;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +51,8 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) settings: watch::Receiver<Settings>,
     /// The reason for rejecting commands that add data, regardless of this node's free space.
     pub(super) adds_refused: Arc<Mutex<Option<Arc<str>>>>,
+    /// The budget that the data counts against, if the collection is in memory.
+    pub(super) memory: OnceLock<Arc<MemoryBudget>>,
     pub(super) write_rate: WriteRate<R::Instant>,
     pub(super) share: Arc<ShareProposer>,
     pub(super) deadlines: Arc<EarliestDeadline>,

@@ -134,7 +134,7 @@ pub(super) fn is_large_put(operation: &Operation) -> bool {
 
 /// Returns whether an operation renews a lock or a claim. Other writers must not be able to take either from its holder
 /// by using up the write rate.
-fn is_renewal(operation: &Operation) -> bool {
+pub(super) fn is_renewal(operation: &Operation) -> bool {
     let Operation::Conditional { step: Step::Touch { key, .. }, condition } = operation else { return false };
     matches!(condition, Condition::Created(_)) || ClaimEntry::of(key) == Some(ClaimEntry::Held)
 }

@@ -140,6 +140,19 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
+    /// Returns the bounds of a history that has none of the changes so far.
+    pub(super) fn empty_after(counters: &Counters) -> Self {
+        let (next, dropped_until) = (counters.revision + 1, counters.commit_time);
+        Bounds {
+            start: next,
+            removed: next,
+            end: next,
+            open: None,
+            published: counters.revision,
+            dropped_until,
+        }
+    }
+
     /// Returns the revision below which rows are to be removed.
     pub(super) fn gone(&self) -> u64 {
         self.start.min(self.end)

@@ -11,6 +11,7 @@ use odgm_storage::snapshot::RaftSnapshotStorage;
 use odgm_transport::timer::BoxFuture;
 
 use crate::cluster::Replication;
+use crate::replication::salvage::Salvaged;
 use crate::replication::volume::VolumeHost;
 use crate::runtime::Runtime;
 use crate::shard::ObjectShard;
@@ -57,6 +58,25 @@ pub enum Disposal {
     SetAside,
 }
 
+/// The readable data of a damaged replica.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Readable {
+    /// Its own store, in which some reads fail.
+    Original(Arc<dyn ApplicationDataStorage>),
+    /// A copy without the damage.
+    Copy(Box<Salvaged>),
+}
+
+impl Readable {
+    pub(super) fn data(&self) -> Arc<dyn ApplicationDataStorage> {
+        match self {
+            Readable::Original(data) => data.clone(),
+            Readable::Copy(copy) => copy.data(),
+        }
+    }
+}
+
 /// The files of a node's replicas. Every method blocks on disk I/O, and fails on a disk error.
 pub trait ReplicaFiles: Send + Sync {
     /// Writes and syncs a few bytes.
@@ -64,6 +84,11 @@ pub trait ReplicaFiles: Send + Sync {
 
     /// Opens the data of a replica that is not running.
     fn data(&self, group: GroupId, replica: ReplicaId) -> Result<Arc<dyn ApplicationDataStorage>>;
+
+    /// Returns what is readable of a damaged replica that is not running, and reports what is not.
+    fn salvage(&self, assigned: Assigned) -> crate::Result<Readable> {
+        Ok(Readable::Original(self.data(assigned.group, assigned.replica)?))
+    }
 
     /// Returns the last entry that was purged from the log of a group.
     fn purged(&self, group: GroupId) -> Result<Option<Position>>;

@@ -8,12 +8,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{counter, gauge};
 use odgm_shard_protocol::object::GroupId;
+use odgm_storage::composite::is_damage;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Repair, Source, next};
-use super::host::{Assigned, Disposal};
+use super::host::{Assigned, Disposal, Readable};
 use super::messages::{Message, Reply};
 use super::supervisor::Supervisor;
 use super::transfer::{successors, transfer};
@@ -209,16 +210,18 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// Closes an `mst` or `eventual` replica, and gives `heir` every entry that can be read.
-    async fn salvage(&self, Assigned { group, replica, .. }: Assigned, heir: ReplicaRecord) -> Result<()> {
+    async fn salvage(&self, assigned: Assigned, heir: ReplicaRecord) -> Result<()> {
+        let Assigned { group, replica, .. } = assigned;
         let verified = self.read_by(heir, group).await?;
         self.host.close(group).await;
-        let opened = match self.on_files(move |files| files.data(group, replica)).await {
-            Ok(data) => RestoredTable::open::<R>(data, group, replica).await,
-            Err(error) => Err(error),
+        let readable = self.on_files(move |files| Ok(files.salvage(assigned))).await?;
+        let opened = match &readable {
+            Ok(readable) => RestoredTable::open::<R>(readable.data(), group, replica).await,
+            Err(error) => Err(error.clone()),
         };
-        match opened {
+        let handed = match opened {
             Ok(table) => table.hand_over::<R>(&self.mst_router, heir).await,
-            Err(error @ Error::Storage(odgm_storage::Error::Locked { .. })) => Err(error),
+            Err(Error::Storage(error)) if !is_damage(&error) => Err(error.into()),
             // The heir may be new, and these files the only copy.
             Err(error) if verified == (Reply::Verified { items: 0 }) => Err(Error::Unavailable(format!(
                 "the other replica is empty, and this one is unreadable: {error}"
@@ -227,6 +230,11 @@ impl<R: Runtime> Supervisor<R> {
                 tracing::error!(%group, %error, "the replica is unreadable: writes that no other replica has are lost");
                 Ok(())
             }
+        };
+        // Removing a copy blocks.
+        if let Ok(copy @ Readable::Copy(_)) = readable {
+            R::blocking(move || drop(copy)).await;
         }
+        handed
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::ReplicaId;
+use odgm_storage::log::RaftLogStorage;
 use odgm_transport::timer::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use openraft_rt::Instant;
@@ -84,6 +85,7 @@ async fn open<R: Runtime>(
     if let Some(stored) = state.snapshots.restorable().get() {
         fit_log::<R>(&log, replica, stored).await?;
     }
+    state.growth.count_held(&*log, state.snapshots.restorable().get(), state.applied());
     let mailbox = router
         .register(group, replica.0)
         .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
@@ -148,7 +150,7 @@ async fn open<R: Runtime>(
         proposals,
         barriers,
     };
-    let tasks = Arc::new(Mutex::new(work.begin(&state, &options, &stop)));
+    let tasks = Arc::new(Mutex::new(work.begin(&state, &log, &options, &stop)));
     let shard = RaftShard {
         group,
         replica,
@@ -200,6 +202,7 @@ impl<R: Runtime> Work<R> {
     fn begin(
         self,
         state: &Arc<ReplicaState>,
+        log: &Arc<dyn RaftLogStorage>,
         options: &RaftShardOptions,
         stop: &CancellationToken,
     ) -> Vec<R::JoinHandle<()>> {
@@ -249,7 +252,13 @@ impl<R: Runtime> Work<R> {
         spawn(Box::pin(writes::propose(raft.clone(), liveness.clone(), proposals)));
         spawn(Box::pin(reads::confirm(barriers)));
         spawn(Box::pin(group::run(raft.clone(), liveness.clone())));
-        spawn(Box::pin(compaction::run(raft.clone(), state.clone(), options.keep_entries, started)));
+        spawn(Box::pin(compaction::run(
+            raft.clone(),
+            state.clone(),
+            log.clone(),
+            options.keep_entries,
+            started,
+        )));
         spawn(Box::pin(older_nodes::wake_until_caught_up(raft, liveness, recovery)));
         tasks
     }

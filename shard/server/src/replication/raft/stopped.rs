@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_storage::composite::{DataBackend, Layers, ShardStorage};
 use odgm_storage::data::{Durability, Keyspace, WriteBatch};
@@ -52,12 +53,24 @@ pub fn replay(replica: &StoppedReplica) -> Result<Replayed> {
     replica.load_snapshot_after(ObjectTable::open(data.clone())?.applied())?;
     let mut table = ObjectTable::open(data.clone())?;
     let log_damage = apply_log(replica, &mut table)?;
-    let membership =
-        table.membership().map(|bytes| decode_membership(&bytes)).transpose().map_err(internal)?;
-    let voters =
-        membership.iter().flat_map(|stored| stored.membership().voter_ids()).map(ReplicaId).collect();
+    let voters = voters(&table)?;
     let is_quarantined = data.view().exists(Keyspace::Meta, QUARANTINED)?;
     Ok(Replayed { table, voters, is_quarantined, log_damage })
+}
+
+/// Returns the voters of the last applied membership.
+pub(super) fn voters(table: &ObjectTable) -> Result<BTreeSet<ReplicaId>> {
+    let membership =
+        table.membership().map(|bytes| decode_membership(&bytes)).transpose().map_err(internal)?;
+    Ok(membership.iter().flat_map(|stored| stored.membership().voter_ids()).map(ReplicaId).collect())
+}
+
+/// Returns the membership of an only voter at a position, and its vote in the next term.
+pub(super) fn only_voter(member: ReplicaRecord, position: Position) -> Result<(Bytes, Bytes)> {
+    let members = BTreeMap::from([(member.replica.0, Member { node: member.node.0 })]);
+    let alone = Membership::new(vec![BTreeSet::from([member.replica.0])], members).map_err(internal)?;
+    let membership = encode_membership(&StoredMembership::new(Some(log_id(position)), alone));
+    Ok((membership, encode_vote(&Vote::new(position.term + 1, member.replica.0))))
 }
 
 /// Returns the damage of the log, if it has any.
@@ -81,7 +94,7 @@ fn apply_log(replica: &StoppedReplica, table: &mut ObjectTable) -> Result<Option
     Ok(None)
 }
 
-fn decode(entry: LogEntry) -> Result<(Position, Input)> {
+pub(super) fn decode(entry: LogEntry) -> Result<(Position, Input)> {
     input(from_log_entry(entry).map_err(internal)?).map_err(internal)
 }
 
@@ -115,9 +128,7 @@ pub fn make_only_voter(
         inputs.push((position, Input::Batch(batch)));
         position.index += 1;
     }
-    let members = BTreeMap::from([(member.replica.0, Member { node: member.node.0 })]);
-    let alone = Membership::new(vec![BTreeSet::from([member.replica.0])], members).map_err(internal)?;
-    let membership = encode_membership(&StoredMembership::new(Some(log_id(position)), alone));
+    let (membership, vote) = only_voter(member, position)?;
     inputs.push((position, Input::Membership(membership.clone())));
     let applied = table.apply_as(inputs, Durability::Now)?;
     if !applied.outcomes.iter().flatten().all(|outcome| matches!(outcome, Outcome::Txn(done) if done.then)) {
@@ -127,7 +138,7 @@ pub fn make_only_voter(
     store_snapshot(shard, SnapshotMeta { id: snapshot, position: Some(position), membership }, now_unix_ms)?;
     log.purge(position)?;
     log.save_committed(Some(position))?;
-    let vote = encode_vote(&Vote::new(term + 1, member.replica.0));
+
     Ok(wait_durable(|durable| log.save_vote(vote, durable))?)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use odgm_shard_protocol::object::ReplicaId;
+use odgm_storage::log::{LogStatistics, RaftLogStorage};
 use openraft_rt::{Instant, WatchReceiver};
 
 use super::state_machine::{Raft, ReplicaState};
@@ -18,6 +19,10 @@ const SWEEP: Duration = Duration::from_secs(14);
 /// Timeout after which a due snapshot is retried.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// A smaller log is kept, however few objects there are.
+const OUTLIVING_BYTES: u64 = 8 << 20;
+/// A log that grows by less than this between two checks has almost stopped growing.
+const QUIET_BYTES: u64 = 1 << 20;
 /// A follower that lacks at most this many entries gets them from the log.
 const NEARLY_CAUGHT_UP: u64 = 32;
 
@@ -25,16 +30,25 @@ const NEARLY_CAUGHT_UP: u64 = 32;
 pub(crate) async fn run<R: Runtime>(
     raft: Raft<R>,
     state: Arc<ReplicaState>,
+    log: Arc<dyn RaftLogStorage>,
     keep_entries: u64,
     started: R::Instant,
 ) {
     // A renewal flushes, which can cause the next merge. A replica that is written to therefore gets only one
     // for each scheduled snapshot.
     let (mut is_renewed, mut swept_at) = (false, None);
+    let mut seen = log.statistics();
     loop {
         let (due, sweep) =
             (std::pin::pin!(state.growth.due()), std::pin::pin!(R::sleep(SWEEP + until_next_second::<R>())));
-        match select(due, sweep).await {
+        let woken = select(due, sweep).await;
+        let before = std::mem::replace(&mut seen, log.statistics());
+        match woken {
+            Either::Right(_) if has_outlived_data::<R>(&state, &before, &seen).await => {
+                if let Err(error) = compact(&raft, &state, keep_entries, &[], SNAPSHOT_TIMEOUT).await {
+                    tracing::warn!(%error, "failed to purge a log that is larger than its objects");
+                }
+            }
             Either::Left(_) => {
                 let previous = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
                 if let Err(error) = snapshot(&raft, &state, SNAPSHOT_TIMEOUT).await {
@@ -67,6 +81,20 @@ pub(crate) async fn run<R: Runtime>(
             }
         }
     }
+}
+
+/// Returns whether a log that has almost stopped growing is much larger than the objects, as after their deletion. A
+/// snapshot is then the cheaper way to catch up.
+async fn has_outlived_data<R: Runtime>(
+    state: &Arc<ReplicaState>,
+    before: &LogStatistics,
+    log: &LogStatistics,
+) -> bool {
+    if log.payload_bytes < OUTLIVING_BYTES || log.appended_bytes - before.appended_bytes >= QUIET_BYTES {
+        return false;
+    }
+    let (state, bytes) = (state.clone(), log.payload_bytes);
+    R::blocking(move || state.view().usage()).await.is_ok_and(|usage| 2 * usage.bytes < bytes)
 }
 
 /// Removes superseded snapshots, and refits a short log. Returns whether its snapshot is outdated.

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use odgm_storage::log::RaftLogStorage;
 use tokio::sync::Notify;
+
+use crate::state::Position;
 
 /// With a fitted log, a follower that needs a snapshot receives at most this many times what it has missed.
 const DATA_PER_LOG: u64 = 16;
@@ -30,6 +33,17 @@ impl Growth {
             fitted_bytes: AtomicU64::new(u64::MAX),
             due: Notify::new(),
         }
+    }
+
+    /// Counts the applied entries that the log holds after the snapshot, whichever process applied them.
+    pub(crate) fn count_held(
+        &self,
+        log: &dyn RaftLogStorage,
+        snapshot: Option<Position>,
+        applied: Option<Position>,
+    ) {
+        let [from, to] = [snapshot, applied].map(|position| position.map_or(0, |at| at.index + 1));
+        self.add(to.saturating_sub(from), log.payload_bytes(from, to));
     }
 
     pub(super) fn add(&self, entries: u64, bytes: u64) {

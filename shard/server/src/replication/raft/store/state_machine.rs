@@ -106,8 +106,7 @@ impl ReplicaState {
     /// Applies a prefix of the inputs and removes it from the queue.
     fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
         let mut table = self.table();
-        // An earlier version cannot undo an interrupted flush. The system shard is never upgraded, and so keeps
-        // its journal: a node acts on its records before it has heard from a leader.
+        // A version before 0.3 cannot undo an interrupted flush.
         if table.is_upgraded() {
             self.write_behind.call_once(|| self.snapshots.data().write_behind());
         }
