@@ -18,6 +18,7 @@ mod import;
 mod kubernetes;
 mod list;
 mod lock;
+mod losses;
 mod manual;
 mod mirror;
 mod objects;
@@ -184,6 +185,7 @@ async fn ask(connected: &session::Connected, common: &Common, mut command: Comma
             status::run(client, format, arguments).await
         }
         Command::Cluster(Cluster::Finalize) => administration::finalize(client, format).await,
+        Command::Cluster(Cluster::Losses { dismiss }) => losses::run(client, format, dismiss).await,
         Command::Node(command) => administration::node(client, format, command).await,
         Command::Shard(command) => administration::shard(client, format, command).await,
         Command::Snapshot(Snapshot::List { shard }) => snapshot::list(client, format, &shard).await,

@@ -11,6 +11,7 @@ pub(crate) mod fuzz;
 pub(crate) mod handles;
 pub(crate) mod health;
 pub(crate) mod idempotent_request;
+pub(crate) mod losses;
 pub(crate) mod meta;
 mod nodes;
 pub(crate) mod replica_survey;
@@ -108,6 +109,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         }
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
         (["cluster"], Some("finalize")) => nodes::finalize(&admin.member, system).await,
+        (["cluster"], Some(op @ ("losses" | "dismiss"))) => Ok(losses::list(admin, op == "dismiss").await),
         (["system"], Some("check")) => {
             check::check(&admin.consistency, SYSTEM_GROUP, request.parameter("rid")).await
         }
@@ -137,7 +139,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
         }
-        (["cluster"], Some(op)) => Err(request::unknown_op(op, "status or finalize")),
+        (["cluster"], Some(op)) => Err(request::unknown_op(op, "status, finalize, losses or dismiss")),
         (["collections" | "nodes"], Some(op)) => Err(request::unknown_op(op, "list")),
         (["shards", collection, partition], _) => {
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))

@@ -18,6 +18,8 @@ pub use odgm_storage::log::SyncPolicy;
 pub use odgm_storage::snapshot::Compression;
 use serde::{Deserialize, Serialize};
 
+use self::storage::StorageSection;
+
 pub(crate) mod access;
 mod check;
 mod convert;
@@ -54,7 +56,8 @@ pub use released::{ClusterOptions, HttpOptions, Loaded, NodeConfig};
 pub use reload::ReloadedAccess;
 pub use secret::Password;
 pub use storage::{
-    DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, SnapshotOptions, StorageOptions,
+    DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, Salvage, SnapshotOptions,
+    StorageOptions,
 };
 pub use sync::{SYNC_STATE, SyncOptions, SyncSide, id_prefix};
 
@@ -93,6 +96,11 @@ pub struct Configuration {
     pub collection_storage: BTreeMap<String, Storage>,
     /// The `partition_by` of those collections by name, unless it is the default.
     pub partition_by: BTreeMap<String, Partitioner>,
+    /// Who [salvages](salvage.md) the only replica of a partition after damage. Default `manual`.
+    pub salvage: Salvage,
+    /// The memory that all collections with `storage: memory` share on this node, including their history. With `0`, it
+    /// is [derived from the memory limit](sizing.md#collections-in-memory).
+    pub memory_bytes: Size,
 }
 
 impl Default for Configuration {
@@ -111,6 +119,8 @@ impl Default for Configuration {
             captures: BTreeMap::new(),
             collection_storage: BTreeMap::new(),
             partition_by: BTreeMap::new(),
+            salvage: Salvage::Manual,
+            memory_bytes: Size(0),
         }
     }
 }
@@ -146,7 +156,7 @@ struct Written {
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
     access: Option<AccessOptions>,
     http: HttpSection,
-    storage: StorageOptions,
+    storage: StorageSection,
     raft: RaftOptions,
     limits: LimitOptions,
     collections: Vec<CollectionDefinition>,
@@ -177,7 +187,10 @@ impl From<Configuration> for Written {
             captures: _,
             collection_storage: _,
             partition_by: _,
+            salvage,
+            memory_bytes,
         } = config;
+        let storage = StorageSection::of(storage, salvage, memory_bytes);
         Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync }
     }
 }
@@ -186,6 +199,7 @@ impl From<Written> for Configuration {
     fn from(written: Written) -> Self {
         let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync } =
             written;
+        let (storage, salvage, memory_bytes) = storage.into_parts();
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
         let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
         let chosen = collections.iter().filter(|it| !it.storage.is_default());
@@ -207,6 +221,8 @@ impl From<Written> for Configuration {
             captures,
             collection_storage,
             partition_by,
+            salvage,
+            memory_bytes,
         }
     }
 }

@@ -88,15 +88,22 @@ impl NodeContext {
             budget,
             consistency: Arc::new(Consistency::new(member.clone(), supervisor)),
             readiness: watch::Sender::default(),
+            renewals: tokio::sync::Mutex::default(),
         });
         let known = OtherClusters::default();
-        let survey = Arc::new(Survey { member: member.clone(), stores, clients: clients.clone(), known });
+        let survey = Arc::new(Survey {
+            member: member.clone(),
+            stores: stores.clone(),
+            clients: clients.clone(),
+            known,
+        });
         let admin = Arc::new(Admin {
             member: member.clone(),
             clients: clients.clone(),
             consistency: host.consistency.clone(),
             repartitions: Arc::new(Repartitions::new(member.clone(), client.clone())),
             survey: survey.clone(),
+            stores,
         });
         let client_reach = ClientReach::open(&client, &config.cluster.root)?;
         let (access, activity, inventory) = Default::default();

@@ -20,6 +20,7 @@ pub mod report;
 pub(crate) mod sampling;
 pub(crate) mod snapshot;
 pub mod status;
+mod storage;
 pub(crate) mod tick;
 pub(crate) mod timeline;
 pub(crate) mod view;

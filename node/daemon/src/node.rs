@@ -27,8 +27,7 @@ use crate::clients::port::{ClientPort, LoadAccess, discovery};
 use crate::config::{Configuration, NodeConfig, ReloadedAccess};
 use crate::consistency::background;
 use crate::context::NodeContext;
-use crate::disk::stores::Stores;
-use crate::disk::{reclaim, space, storage_health};
+use crate::disk::{reclaim, salvage, space, storage_health};
 pub use crate::health::checks::Check;
 use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
@@ -47,6 +46,7 @@ use crate::process::tasks::Tasks;
 use crate::repartition;
 use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
+use crate::stopped::unattended;
 
 /// How long a process that is about to exit waits for its sessions to close.
 const CLOSE_BEFORE_EXIT: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl Node {
 
         tracing::info!(dir = %config.node.data_dir.display(), "opening the storage");
         let opening = config.clone();
-        let stores = tokio::task::spawn_blocking(move || Stores::open(&opening))
+        let stores = tokio::task::spawn_blocking(move || unattended::open_stores(&opening))
             .await
             .context("opening the storage")??;
         let stores = Arc::new(stores);
@@ -243,8 +243,8 @@ impl Node {
         failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node has stopped".into()))
     }
 
-    /// Whether the node failed only because it must rebuild its copy of the cluster records. If so, stop it
-    /// and start it again.
+    /// Whether the node failed only because it must rebuild its copy of the cluster records, or salvage a replica.
+    /// If so, stop it and start it again.
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
         let is_forked = self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP);
@@ -346,6 +346,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(survey::watch(context.survey.clone(), presence));
     tasks.spawn(restore::watch(context.host.clone()));
     tasks.spawn(storage_health::watch(context.member.clone(), context.host.stores.clone()));
+    tasks.spawn(salvage::watch(context.member.clone(), context.host.stores.clone()));
     tasks.spawn(space::watch(context.disk.clone()));
     tasks.spawn(reclaim::follow(context.disk.clone()));
     tasks.spawn(full_followers::follow(context.disk.clone()));
@@ -367,7 +368,7 @@ async fn join_cluster(
     let (membership, system) = match joining.await {
         None => return,
         Some(Ok(joined)) => joined,
-        Some(Err(error)) => return context.member.fail(Failure::Start(format!("{error:#}"))),
+        Some(Err(error)) => return fail_to_join(&context, &error).await,
     };
     let (following, stop) = (system.clone(), context.member.stop.clone());
     tasks.spawn(async move { stop.run_until_cancelled(following.follow()).await });
@@ -414,6 +415,18 @@ async fn join_cluster(
     ));
     is_announced.store(true, Ordering::Relaxed);
     spawn_membership(&context, &tasks, &membership, &system);
+}
+
+/// Stops a node whose system shard did not start.
+async fn fail_to_join(context: &NodeContext, error: &anyhow::Error) {
+    let (stores, mut reason) = (&context.host.stores, format!("{error:#}"));
+    if context.host.supervisor.condition(SYSTEM_GROUP).needs_source() {
+        if salvage::request(&context.member, stores, vec![SYSTEM_GROUP]).await {
+            return;
+        }
+        reason += &format!(": run `{}`", salvage::repair_command(&stores.dir));
+    }
+    context.member.fail(Failure::Start(reason));
 }
 
 async fn start_system_shard(

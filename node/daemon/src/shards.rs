@@ -5,10 +5,12 @@ pub(crate) mod full_followers;
 
 pub(crate) mod host;
 mod incomplete;
+mod journals;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
 pub(crate) mod local;
 pub(crate) mod reconfigure;
+mod renumbered;
 pub(crate) mod restore;
 mod start;
 mod stop;
@@ -45,6 +47,9 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
     while restore::before_reconcile(&host, &system).await {
         let present = map.borrow_and_update().clone();
         let is_marked = upgrade::mark_directory(&host.member, &host.enrolment).await;
+        if is_marked {
+            journals::follow(&host, &present).await;
+        }
         let complete = if host.supervisor.condition(GroupId::SYSTEM).needs_source() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             let wanted = wanted(&host, &present);
@@ -113,7 +118,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 partition_by: collection.partition_by,
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),
-                settings: host.member.shards.settings(&collection.spec),
+                settings: host.member.shards.settings(collection),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
                     is_rewound: collection.rewound

@@ -1,28 +1,38 @@
 //! The data directory of a stopped node, as `odgm backup --data` and `odgm recover` read it. All calls block.
 //!
 //! Reading changes nothing in the directory. Each replica is opened as a temporary copy that shares the tables of
-//! the original, and its whole log is applied to that copy.
+//! the original, and its whole log is applied to that copy. A damaged replica is salvaged into a temporary store.
 
 mod holding;
 mod new_cluster;
+mod repair;
+pub(crate) mod unattended;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
-use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
+use odgm_shard_server::cluster::{ClusterMap, NodeRecord, Replication};
 use odgm_shard_server::replication::raft::stopped::replay;
+use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::replication::volume::RecoveryState;
+use odgm_shard_server::state::ObjectView;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::doctor::{Contents, Doctor};
+use odgm_storage::unpoisoned::Unpoisoned;
 use tempfile::TempDir;
 
 pub use self::holding::Holding;
+pub use self::repair::{Repaired, repair};
+use crate::disk::losses::{Loss, Losses};
 use crate::membership::abandoned_records;
-use crate::membership::identity::{Identity, Membership};
+use crate::membership::identity::{self, Identity, Membership};
+
+/// The replicas that were examined for damage, with a copy of those that have any.
+type Copies = Mutex<BTreeMap<GroupId, Option<Arc<Salvaged>>>>;
 
 /// A stopped member of a cluster. Its directory is locked until this is dropped.
 #[derive(Debug)]
@@ -39,6 +49,8 @@ pub struct StoppedNode {
     /// The replicas on disk. A node has at most one of each group.
     replicas: BTreeMap<GroupId, ReplicaId>,
     dir: PathBuf,
+    losses: Losses,
+    salvaged: Copies,
     contents: Contents,
     /// Declared after `contents`, which uses it.
     scratch: TempDir,
@@ -76,8 +88,17 @@ impl StoppedNode {
             dir.display()
         );
         let contents = doctor.contents().with_context(|| format!("failed to read {}", dir.display()))?;
-        let (map, is_quarantined) = read_records(&contents, membership.system_replica)
-            .with_context(|| format!("failed to read the cluster records in {}", dir.display()))?;
+        let system = (GroupId::SYSTEM, membership.system_replica);
+        let read = salvage(&contents, system, Replication::Raft, scratch.path())
+            .map_err(Into::into)
+            .and_then(|copy| match &copy {
+                Some(salvaged) => {
+                    Ok(((ClusterMap::read(&ObjectView::new(salvaged.data().view()))?, false), copy))
+                }
+                None => read_records(&contents, membership.system_replica).map(|records| (records, copy)),
+            });
+        let ((map, is_quarantined), copy) =
+            read.with_context(|| format!("failed to read the cluster records in {}", dir.display()))?;
         // An interrupted recovery may have changed the node id in the records, but never the replica id.
         let record =
             map.node_records().into_iter().find(|node| node.system_replica == membership.system_replica);
@@ -95,15 +116,82 @@ impl StoppedNode {
             membership,
             replicas: replicas.collect(),
             dir: dir.to_owned(),
+            losses: Losses::open(Arc::new(RealDisk), dir)?,
+            salvaged: Mutex::new([(GroupId::SYSTEM, copy)].into()),
             contents,
             scratch,
         })
     }
+
+    /// Returns one sentence for each range of keys that damage has cost the partitions read so far, and the records.
+    pub fn lost(&self) -> Vec<String> {
+        let groups: Vec<_> = self.salvaged.lock().unpoisoned().keys().copied().collect();
+        groups.into_iter().flat_map(|group| self.lost_in(group)).collect()
+    }
+
+    /// Like [`StoppedNode::lost`], for one group.
+    pub fn lost_in(&self, group: GroupId) -> Vec<String> {
+        let copy = self.salvaged.lock().unpoisoned().get(&group).cloned().flatten();
+        copy.and_then(|copy| Loss::of(group, copy.lost(), false))
+            .iter()
+            .flat_map(|loss| loss.describe(&self.map))
+            .collect()
+    }
+
+    /// Returns whether a partition that was read has lost keys, now or in a salvage whose loss is not dismissed.
+    pub fn has_lost(&self, group: GroupId) -> bool {
+        self.losses.groups().contains(&group) || !self.lost_in(group).is_empty()
+    }
+
+    /// Returns the copy of a replica if it is damaged.
+    fn salvaged(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        kind: Replication,
+    ) -> odgm_shard_server::Result<Option<Arc<Salvaged>>> {
+        let mut copies = self.salvaged.lock().unpoisoned();
+        if let Some(copy) = copies.get(&group) {
+            return Ok(copy.clone());
+        }
+        let copy = salvage(&self.contents, (group, replica), kind, self.scratch.path())?;
+        Ok(copies.entry(group).or_insert(copy).clone())
+    }
+}
+
+fn stored(group: GroupId) -> odgm_storage::log::GroupId {
+    odgm_storage::log::GroupId(group.0)
+}
+
+/// Returns a copy of a replica in `scratch`, if the replica is damaged.
+fn salvage(
+    contents: &Contents,
+    (group, replica): (GroupId, ReplicaId),
+    kind: Replication,
+    scratch: &Path,
+) -> odgm_shard_server::Result<Option<Arc<Salvaged>>> {
+    if !contents.is_damaged(stored(group), replica.0)? {
+        return Ok(None);
+    }
+    let damaged = contents.damaged_replica(stored(group), replica.0)?;
+    Ok(Some(Arc::new(Salvaged::copy(damaged, (group, replica), kind, scratch)?)))
+}
+
+/// Refuses to write as root into the directory of another user. `own` is a directory that this process has created.
+fn check_owner(dir: &Path, own: &Path) -> anyhow::Result<()> {
+    let owner = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.uid());
+    let (node, this) = (owner(&dir.join(identity::FILE))?, owner(own)?);
+    anyhow::ensure!(
+        this != 0 || node == 0,
+        "the node could not use files that root writes: run this command as the owner of {} (uid {node})",
+        dir.display()
+    );
+    Ok(())
 }
 
 /// Returns the records, and whether their replica is quarantined.
 fn read_records(contents: &Contents, replica: ReplicaId) -> anyhow::Result<(ClusterMap, bool)> {
-    let copy = contents.copy(odgm_storage::log::GroupId(GroupId::SYSTEM.0), replica.0)?;
+    let copy = contents.copy(stored(GroupId::SYSTEM), replica.0)?;
     let replayed = replay(&copy)?;
     if let Some(damage) = &replayed.log_damage {
         anyhow::bail!("{damage}");

@@ -29,6 +29,9 @@ pub(crate) struct Header {
     /// The collections that were left out because they were being restored.
     #[serde(default)]
     pub(crate) left_out: Vec<String>,
+    /// The ranges of keys that were unreadable in the data directory of a stopped node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost: Vec<String>,
 }
 
 /// The identity of a collection, and its state just before it was copied.
@@ -57,6 +60,7 @@ impl Header {
             sources: BTreeMap::new(),
             lineage: None,
             left_out: Vec::new(),
+            lost: Vec::new(),
         }
     }
 

@@ -111,8 +111,12 @@ async fn until<T>(stop: &CancellationToken, step: impl Future<Output = T>) -> Re
 /// Names what a backup lacks.
 pub(super) fn report_omissions(format: Format, header: &Header, fields: &mut Value) {
     (fields["omitted"], fields["left_out"]) = (json!(OMITTED), json!(header.left_out));
+    fields["lost"] = json!(header.lost);
     if format == Format::Text {
         output::say(&format!("not part of a backup: {}", OMITTED.join(", ")));
+        for lost in &header.lost {
+            output::say(&format!("warning: the data was damaged: {lost}"));
+        }
         for name in &header.left_out {
             output::say(&format!("warning: the backup lacks collection {name}, which was being restored"));
         }

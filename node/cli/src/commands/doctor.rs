@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use odgm_node_daemon::membership::identity::Identity;
+use odgm_node_daemon::stopped;
 use odgm_shard_server::replication::raft;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_storage::Error;
@@ -35,11 +36,13 @@ pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, F
     if let Some(wanted) = &arguments.migrate {
         return migrate(&doctor, *wanted, format);
     }
-    let (done, mut report) = if arguments.repair {
-        let repair = doctor.repair(&LogLayer::default()).map_err(|error| refused(&error))?;
-        (repair.done, repair.report)
+    let (done, lost, mut report) = if arguments.repair {
+        drop(doctor);
+        let repaired = stopped::repair(&arguments.data, scratch.path());
+        let repaired = repaired.map_err(|error| Failure::Refused(format!("{error:#}")))?;
+        (repaired.done, repaired.lost, repaired.report)
     } else {
-        (Vec::new(), doctor.check().map_err(|error| refused(&error))?)
+        (Vec::new(), Vec::new(), doctor.check().map_err(|error| refused(&error))?)
     };
     report.findings.splice(0..0, check_identity(&arguments.data));
     match format {
@@ -47,13 +50,14 @@ pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, F
             let shown = json!({
                 "healthy": report.is_healthy(),
                 "done": done,
+            "lost": lost,
                 "layers": report.layers,
                 "checked": report.checked,
                 "findings": report.findings,
             });
             output::read_or_not(output::line(shown.to_string()).map_err(Failure::from))?;
         }
-        Format::Text => output::read_or_not(print_report(&done, &report))?,
+        Format::Text => output::read_or_not(print_report(&done, &lost, &report))?,
     }
     Ok(if report.is_healthy() { output::DONE } else { output::REFUSED })
 }
@@ -130,9 +134,12 @@ fn check_identity(dir: &std::path::Path) -> Vec<Finding> {
     findings
 }
 
-fn print_report(done: &[String], report: &Report) -> Result<(), Failure> {
+fn print_report(done: &[String], lost: &[String], report: &Report) -> Result<(), Failure> {
     for done in done {
         output::line(format!("done: {done}"))?;
+    }
+    for lost in lost {
+        output::line(format!("lost: {lost}"))?;
     }
     for finding in &report.findings {
         output::line(finding.to_string())?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::clients::endpoint::ClientEndpoint;
 use crate::consistency::state::Consistency;
+use crate::disk::stores::Stores;
 use crate::member::Member;
 use crate::membership::survey::known::Survey;
 use crate::repartition::state::Repartitions;
@@ -16,4 +17,5 @@ pub(crate) struct Admin {
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) repartitions: Arc<Repartitions>,
     pub(crate) survey: Arc<Survey>,
+    pub(crate) stores: Arc<Stores>,
 }

@@ -324,6 +324,9 @@ impl Configuration {
         faults.size("storage.data.cache_bytes", data.cache_bytes, Size::mib(1), bytes.1);
         faults.size("storage.data.write_buffer_bytes", data.write_buffer_bytes, Size::mib(8), bytes.1);
         faults.size("storage.data.max_bytes", data.max_bytes, Size::mib(1), bytes.1);
+        if self.memory_bytes != Size(0) {
+            faults.size("storage.memory_bytes", self.memory_bytes, Size::mib(1), bytes.1);
+        }
         let health = (Period::from_millis(100), Period::from_secs(DAY));
         faults.period("storage.health_interval", storage.health_interval, health.0, health.1);
     }

@@ -141,7 +141,20 @@ impl Configuration {
         at.entry("max_message_size").or_insert_with(|| most.bytes().into());
     }
 
-    fn refuse_unfit(&self, limit: &MemoryLimit, gave: impl Fn(&str) -> bool) -> Result<(), Unfit> {
+    /// Returns the budget of the collections in memory. By default it is half of what the other budgets leave, because
+    /// a snapshot holds on to the data that is replaced meanwhile, and at least a quarter of the limit.
+    pub(crate) fn memory_budget(&self, limit: Option<&MemoryLimit>) -> u64 {
+        match (self.memory_bytes, limit) {
+            (Size(0), None) => self.storage.data.max_bytes.bytes(),
+            (Size(0), Some(MemoryLimit { bytes, .. })) => {
+                (bytes.bytes().saturating_sub(self.budgets().1.bytes()) / 2).max(bytes.bytes() / 4)
+            }
+            (given, _) => given.bytes(),
+        }
+    }
+
+    /// Returns the budgets, and their sum with the overhead.
+    fn budgets(&self) -> (Vec<(&'static str, Size)>, Size) {
         let (data, log) = (&self.storage.data, &self.storage.log);
         let mut budgets = vec![
             ("storage.log.cache_bytes", log.cache_bytes),
@@ -154,8 +167,16 @@ impl Configuration {
             ]),
             DataBackend::Memory => budgets.push(("storage.data.max_bytes", data.max_bytes)),
         }
+        if self.memory_bytes != Size(0) {
+            budgets.push(("storage.memory_bytes", self.memory_bytes));
+        }
         let sum =
             budgets.iter().fold(REST, |sum, (_, budget)| Size(sum.bytes().saturating_add(budget.bytes())));
+        (budgets, sum)
+    }
+
+    fn refuse_unfit(&self, limit: &MemoryLimit, gave: impl Fn(&str) -> bool) -> Result<(), Unfit> {
+        let (budgets, sum) = self.budgets();
         if sum <= limit.bytes {
             return Ok(());
         }

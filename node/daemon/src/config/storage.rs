@@ -31,6 +31,46 @@ impl Default for StorageOptions {
     }
 }
 
+/// The `storage` section as it is written: [`StorageOptions`], and the keys that a `NodeConfig` lacks.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename = "StorageOptions")]
+pub(super) struct StorageSection {
+    log: LogOptions,
+    snapshot: SnapshotOptions,
+    data: DataOptions,
+    health_interval: Period,
+    salvage: Salvage,
+    memory_bytes: Size,
+}
+
+impl Default for StorageSection {
+    fn default() -> Self {
+        StorageSection::of(StorageOptions::default(), Salvage::Manual, Size(0))
+    }
+}
+
+impl StorageSection {
+    pub(super) fn of(layers: StorageOptions, salvage: Salvage, memory_bytes: Size) -> Self {
+        let StorageOptions { log, snapshot, data, health_interval } = layers;
+        StorageSection { log, snapshot, data, health_interval, salvage, memory_bytes }
+    }
+
+    pub(super) fn into_parts(self) -> (StorageOptions, Salvage, Size) {
+        let StorageSection { log, snapshot, data, health_interval, salvage, memory_bytes } = self;
+        (StorageOptions { log, snapshot, data, health_interval }, salvage, memory_bytes)
+    }
+}
+
+/// Who salvages the only replica of a partition after damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Salvage {
+    /// An operator runs `odgm doctor --repair`.
+    Manual,
+    /// The node does so itself, and restarts for it.
+    Auto,
+}
+
 /// The consensus log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

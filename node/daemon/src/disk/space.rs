@@ -1,4 +1,5 @@
 //! Applies the [`DiskPolicy`]: measures this node's disk several times a second, decides, and reports to the other nodes.
+//! In the same round, it fits the history of the collections in memory into their budget.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use metrics::gauge;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::BOUNDED_COMMANDS;
-use odgm_shard_server::replication::{DiskFacts, DiskPolicy, Reclaim, Role};
+use odgm_shard_server::replication::{DiskFacts, DiskPolicy, Reclaim, Role, memory_policy};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_transport::uptime;
 use tokio::sync::watch;
@@ -41,6 +42,12 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
     let (mut logged, mut reports) = (DiskMeasurement::default(), ReportSchedule::default());
     let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
     while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
+        let memory = disk.stores.storage.memory().measure();
+        disk.member
+            .shards
+            .limit_memory_history(&disk.member.records(), memory_policy::history_bytes(&memory));
+        gauge!("odgm_memory_collections_bytes").set(memory.bytes.iter().sum::<u64>() as f64);
+        gauge!("odgm_memory_collections_limit_bytes").set(memory.limit.unwrap_or_default() as f64);
         let is_idle = disk.stores.storage.is_idle() && logged.shortage().is_none() && !refuses;
         pause = if is_idle { IDLE_INTERVAL } else { CHECK_INTERVAL };
         let (stores, inflight) = (disk.stores.clone(), disk.budget.taken_bytes());

@@ -61,5 +61,6 @@ fn update_metrics(stores: &Stores) {
     counter!("odgm_snapshots_created_total").absolute(sums.snapshots_created);
     counter!("odgm_snapshots_restored_total").absolute(sums.snapshots_restored);
     counter!("odgm_log_compactions_total").absolute(sums.log_compactions);
+    gauge!("odgm_undismissed_losses").set(stores.losses.groups().len() as f64);
     gauge!("odgm_log_disk_bytes").set(stores.log.disk_bytes() as f64);
 }

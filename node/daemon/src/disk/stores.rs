@@ -2,10 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_server::cluster::Replication;
+use odgm_shard_server::cluster::program::ONE_JOURNAL;
 use odgm_shard_server::cluster::tombstones::TombstonesSpec;
 use odgm_shard_server::replication::raft::{RaftRouter, ReplicaData};
 use odgm_shard_server::replication::volume::VolumeGuard;
@@ -16,7 +19,9 @@ use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
 use odgm_storage::disk::{Disk, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
 
-use crate::config::{Configuration, LogBackend};
+use super::losses::Losses;
+use super::salvage::Attempt;
+use crate::config::{Configuration, LogBackend, MemoryLimit};
 use crate::membership::identity::Identity;
 use crate::membership::{installation, succession};
 
@@ -33,6 +38,10 @@ pub(crate) struct Stores {
     pub(crate) storage: Arc<CompositeStorage>,
     /// The directory of the replicas that existed when the storage was opened; `None` if there were none.
     pub(crate) old_data: Option<PathBuf>,
+    pub(crate) losses: Losses,
+    pub(crate) salvage: Attempt,
+    /// Whether versions before 0.4 can no longer start on this directory.
+    has_one_journal: AtomicBool,
     opened: Instant,
 }
 
@@ -51,17 +60,51 @@ impl Stores {
         check_may_start(&dir)?;
         installation::reset_if_scheduled(&disk, &dir, &storage)?;
         let log = storage.log().clone();
-        let mut stores = Stores { disk, dir, log, storage, old_data: None, opened };
+        storage.memory().set_limit(config.memory_budget(MemoryLimit::of_this_process().as_ref()));
+        let losses = Losses::open(disk.clone(), &dir).context("reading the losses")?;
+        let (salvage, has_one_journal) = Default::default();
+        let mut stores =
+            Stores { disk, dir, log, storage, old_data: None, losses, salvage, has_one_journal, opened };
         stores.check_log_is_complete(config)?;
         stores.old_data = stores.find_replicas()?;
+        if let Ok(Some(identity)) = Identity::read(&stores.dir) {
+            stores.allow_formats(identity.format);
+        }
         Ok(stores)
+    }
+
+    /// Lets the storage use these formats, which the identity of the directory must require already. Returns whether
+    /// the replicas may now be journaled in the log, and could not before.
+    pub(crate) fn allow_formats(&self, formats: u32) -> bool {
+        if formats >= ONE_JOURNAL {
+            self.storage.exclude_earlier_versions();
+        }
+        formats >= ONE_JOURNAL && !self.has_one_journal.swap(true, Ordering::Relaxed)
+    }
+
+    /// Makes the log of the node the only journal of a replica, if the formats allow it. Blocks on disk I/O.
+    pub(crate) fn journal_in_log(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        kind: Replication,
+    ) -> odgm_storage::Result<()> {
+        let group = odgm_storage::log::GroupId(group.0);
+        match kind {
+            _ if !self.has_one_journal.load(Ordering::Relaxed) => Ok(()),
+            Replication::Raft => {
+                self.storage.shard(group, replica.0).map(|shard| shard.data().write_behind())
+            }
+            _ => self.storage.journal_in_log(group, replica.0),
+        }
     }
 
     /// Prevents replicas from voting if they may have lost acknowledged entries.
     ///
     /// With the `memory_log` backend, the log is lost at every restart, so the node gets a new identity and
     /// new replicas. With `sync: none`, a machine crash may lose the tail of the log, so the replicas are
-    /// marked as incomplete and do not vote until they have caught up.
+    /// marked as incomplete and do not vote until they have caught up. Those without a Raft log are marked as
+    /// renumbered.
     fn check_log_is_complete(&self, config: &Configuration) -> anyhow::Result<()> {
         if config.storage.log.backend == LogBackend::MemoryLog {
             Identity::forget(&self.disk, &self.dir)?;
@@ -76,6 +119,15 @@ impl Stores {
                 "the machine stopped before all writes had reached the disk (storage.log.sync: none): \
                  missing entries will be recovered from other replicas; without another replica, the last \
                  writes may be lost"
+            );
+        }
+        let durability = config.write_options().durability;
+        let replicas = self.storage.note_durability(durability, &boot).context("recording the boot id")?;
+        if replicas > 0 {
+            tracing::warn!(
+                replicas,
+                "the machine stopped before all writes had reached the disk (storage.data.sync: none): the last \
+ writes may be lost, and their collections get a new incarnation"
             );
         }
         self.storage.note_boot(&boot).context("recording the boot id")

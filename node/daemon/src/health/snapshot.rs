@@ -8,6 +8,7 @@
 pub(crate) mod fixture;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -52,6 +53,13 @@ pub(crate) struct NodeSnapshot {
     pub(crate) stalled: BTreeSet<NodeId>,
     /// The local replicas that are being rebuilt.
     pub(crate) rebuilding: BTreeMap<GroupId, Condition>,
+    /// The groups in whose local replica the storage has found damage.
+    pub(crate) damaged: BTreeSet<GroupId>,
+    /// The group of each loss that was not dismissed.
+    pub(crate) losses: Vec<GroupId>,
+    /// The number of replicas of collections in memory that did not fit, and are kept on the disk.
+    pub(crate) spilled: u64,
+    pub(crate) data_dir: PathBuf,
     pub(crate) recovery: RecoveryState,
 
     /// The cluster that this node belongs to.
@@ -142,6 +150,10 @@ impl NodeSnapshot {
             disk_hangs: context.host.supervisor.disk_hangs(),
             stalled: context.host.supervisor.stalled(),
             rebuilding: context.host.supervisor.rebuilding(),
+            damaged: context.host.stores.storage.damage().into_keys().map(|group| GroupId(group.0)).collect(),
+            losses: context.host.stores.losses.groups(),
+            spilled: context.host.stores.storage.memory().measure().spilled,
+            data_dir: context.host.stores.dir.clone(),
             recovery: context.host.volume.recovery(),
             cluster: context.host.enrolment.cluster(),
             waiting_reason: context.host.enrolment.waiting_reason(),

@@ -13,7 +13,7 @@ use super::availability::Availability;
 use super::overview::NodeState;
 use super::report::{NodeReport, Problem};
 use super::snapshot::NodeSnapshot;
-use super::{checks, writes};
+use super::{checks, storage, writes};
 
 /// A view of the cluster. It needs no majority.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl ClusterView {
 /// Returns the problems that only this node knows of. `reasons` says why it is not ready.
 pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Problem> {
     let NodeSnapshot { name, disk, inconsistent, .. } = node;
-    let mut problems = Vec::new();
+    let mut problems = storage::problems(node);
     if disk.state() != DiskSpaceState::Ample {
         let message = format!("{name} accepts only deletes: {disk}");
         problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));

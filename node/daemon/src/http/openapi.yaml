@@ -255,11 +255,15 @@ paths:
         - *rid
       responses: *reported
   /odgm/@admin/cluster:
-    get: {operationId: getCluster, summary: Describe the cluster, responses: *reported}
+    get:
+      operationId: getCluster
+      summary: Describe the cluster, or list what salvages have lost
+      parameters: [{name: op, in: query, schema: {type: string, enum: [status, losses]}}]
+      responses: *reported
     post:
       operationId: changeCluster
-      summary: Finalize an upgrade
-      parameters: [{name: op, in: query, required: true, example: finalize, schema: {type: string, enum: [finalize]}}]
+      summary: Finalize an upgrade, or dismiss the losses
+      parameters: [{name: op, in: query, required: true, example: finalize, schema: {type: string, enum: [finalize, dismiss]}}]
       responses: *reported
   /odgm/@admin/health:
     get:

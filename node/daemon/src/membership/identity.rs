@@ -2,7 +2,9 @@
 //! the node belongs to.
 //!
 //! The identity is one small file, replaced by write, fsync, rename and directory fsync. A directory without
-//! this file is a new node.
+//! this file is a new node. Its checksum is in a second file, because earlier versions reject further fields. The
+//! checksum is absent while the identity changes, and stale after an earlier version has changed it, so it serves only
+//! to correct a flipped bit.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +19,10 @@ use uuid::Uuid;
 
 /// The name of the identity file in the data directory.
 pub const FILE: &str = "node.json";
+/// The name of the file with its checksum.
+const CHECKSUM: &str = "node.sum";
+/// The largest identity file in which a flipped bit is searched. The search takes quadratic time.
+const CORRECTED_BYTES: usize = 4 << 10;
 /// The only format that versions before 0.3 accept.
 const FIRST_FORMAT: u32 = 1;
 
@@ -57,6 +63,10 @@ impl Identity {
     /// Fails if the file cannot be read, is damaged, or has a different format.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<Self> {
         if let Some(identity) = Self::read(dir)? {
+            // A node with a full disk must still start.
+            if let Err(error) = renew_checksum(disk, dir) {
+                tracing::warn!(%error, "failed to write the checksum of {FILE}");
+            }
             return Ok(identity);
         }
         let identity = Identity::random(None);
@@ -86,7 +96,7 @@ impl Identity {
     /// Fails if the file cannot be read, is damaged, or has a different format.
     pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(FILE);
-        let bytes = match std::fs::read(&path) {
+        let bytes = match read_corrected(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("reading {}", path.display()))?,
         };
@@ -107,8 +117,39 @@ impl Identity {
     /// Fails on an I/O error.
     pub(crate) fn save(&self, disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec_pretty(self).context("encoding the identity")?;
-        replace_file(disk, dir, FILE, &bytes).with_context(|| format!("writing {}", dir.join(FILE).display()))
+        let saved = disk.remove(&dir.join(CHECKSUM)).and_then(|()| disk.sync_dir(dir));
+        saved
+            .and_then(|()| replace_file(disk, dir, FILE, &bytes))
+            .and_then(|()| replace_file(disk, dir, CHECKSUM, checksum(&bytes).as_bytes()))
+            .with_context(|| format!("writing {}", dir.join(FILE).display()))
     }
+}
+
+fn checksum(bytes: &[u8]) -> String {
+    format!("{}\n", Uuid::new_v5(&Uuid::NAMESPACE_OID, bytes).simple())
+}
+
+/// Reads the identity file, and corrects a flipped bit.
+fn read_corrected(dir: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = std::fs::read(dir.join(FILE))?;
+    if let Ok(sum) = std::fs::read_to_string(dir.join(CHECKSUM))
+        && checksum(&bytes) != sum
+        && bytes.len() <= CORRECTED_BYTES
+    {
+        odgm_storage::repair::one_bit(&mut bytes, |candidate| checksum(candidate) == sum);
+    }
+    Ok(bytes)
+}
+
+/// Makes both files agree with what [`read_corrected`] returns.
+fn renew_checksum(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+    let bytes = read_corrected(dir)?;
+    for (name, wanted) in [(FILE, &bytes), (CHECKSUM, &checksum(&bytes).into_bytes())] {
+        if std::fs::read(dir.join(name)).ok().as_ref() != Some(wanted) {
+            replace_file(disk, dir, name, wanted)?;
+        }
+    }
+    Ok(())
 }
 
 /// Atomically replaces a small file; durable when it returns.

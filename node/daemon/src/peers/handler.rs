@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
+use crate::admin::losses;
 use crate::clients::port::discovery;
 use crate::context::NodeContext;
 use crate::health::assembly;
@@ -110,6 +111,9 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Applications => {
             NodeReply::Applications(Box::new(assembly::applications::report(context).await))
         }
+        NodeRequest::Losses { dismiss } => losses::of_this_node(&context.host.stores, dismiss)
+            .await
+            .map_or_else(NodeReply::Refused, NodeReply::Losses),
         NodeRequest::ClientEndpoint { own } => {
             discovery::reply(&context.member, &context.clients, cluster, own).await
         }

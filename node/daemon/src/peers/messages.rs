@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::consistency::messages::{CheckReply, CheckRequest};
+use crate::disk::losses::Loss;
 use crate::health::applications::Applications;
 use crate::health::report::NodeReport;
 
@@ -120,6 +121,11 @@ pub(crate) enum NodeRequest {
     },
     /// Requests the receiver's locks, queues, slow requests and events. Earlier versions do not support it.
     Applications,
+    /// Requests what the receiver's salvages have lost. Earlier versions do not support it.
+    Losses {
+        /// Whether the receiver also dismisses them.
+        dismiss: bool,
+    },
     /// Requests the receiver's running replicas, and the voters of the groups that it serves.
     Replicas,
     /// Requests the endpoint at which the receiver serves clients.
@@ -165,6 +171,8 @@ pub(crate) enum NodeReply {
     Report(Box<NodeReport>),
     /// The reply to `Applications`.
     Applications(Box<Applications>),
+    /// The reply to `Losses`.
+    Losses(Vec<Loss>),
     /// The replicas that a node runs, and the other clusters that it has seen.
     Replicas {
         /// The replicas.
@@ -259,6 +267,7 @@ impl Rpc for NodeRequest {
     fn delivery(&self, _: usize) -> (Class, Duration) {
         match self {
             NodeRequest::Report { .. } | NodeRequest::Applications => (Class::Log, REPORT_TIMEOUT),
+            NodeRequest::Losses { .. } => (Class::Log, REQUEST_TIMEOUT),
             _ => (Class::Control, REQUEST_TIMEOUT),
         }
     }

@@ -1,6 +1,8 @@
 //! What this node needs to start, repair and delete replicas.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use odgm_shard_protocol::quantity::Size;
 use odgm_shard_server::cluster::CollectionRecord;
@@ -38,6 +40,17 @@ pub(crate) struct ShardHost {
     pub(crate) consistency: Arc<Consistency>,
     /// Written by the tick in every round. The tick runs more often while there is a receiver.
     pub(crate) readiness: watch::Sender<Readiness>,
+    /// Locked while an incarnation is being renewed for a renumbered replica.
+    pub(crate) renewals: tokio::sync::Mutex<Renewals>,
+}
+
+/// The incarnations that this process has requested for its renumbered replicas.
+#[derive(Debug, Default)]
+pub(crate) struct Renewals {
+    /// Each serves for all partitions of its collection.
+    pub(super) created: BTreeSet<String>,
+    /// The uptime until which no replica waits for the system shard.
+    pub(super) paused_until: Duration,
 }
 
 impl ShardHost {

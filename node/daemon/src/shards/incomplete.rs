@@ -31,7 +31,10 @@ pub(crate) async fn recover(
     let Some(may_have_lost) = stop.run_until_cancelled(host.supervisor.catch_up(&raft, &[])).await else {
         return;
     };
-    if may_have_lost || raft.status().borrow().voters.len() == 1 {
+    let is_alone = raft.status().borrow().voters.len() == 1;
+    // An only replica gets its new incarnation before it starts.
+    let is_renewed = is_alone && host.renewals.lock().await.created.contains(&incarnation);
+    if (may_have_lost || is_alone) && !is_renewed {
         let renewing = async {
             wait_until_complete(&host, &raft).await;
             renew_incarnation(&host, raft.group(), &incarnation).await;

@@ -8,18 +8,20 @@ use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::replication::mst::MstShard;
 use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::replication::volume::VolumeHost;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::ObjectShard;
 use odgm_shard_server::state::Position;
-use odgm_shard_server::supervision::{Assigned, Disposal, Host, ReplicaFiles};
+use odgm_shard_server::supervision::{Assigned, Disposal, Host, Readable, ReplicaFiles};
 use odgm_storage::composite::Damage;
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::snapshot::RaftSnapshotStorage;
 use odgm_storage::{Result, log};
 use odgm_transport::timer::BoxFuture;
 
+use crate::disk::losses::Loss;
 use crate::disk::stores::Stores;
 use crate::member::{Failure, Member};
 use crate::membership::enrolment::Enrolment;
@@ -111,6 +113,15 @@ impl ReplicaFiles for Stores {
 
     fn data(&self, group: GroupId, replica: ReplicaId) -> Result<Arc<dyn ApplicationDataStorage>> {
         Ok(self.storage.shard(log::GroupId(group.0), replica.0)?.data().clone())
+    }
+
+    fn salvage(&self, Assigned { group, replica, kind }: Assigned) -> odgm_shard_server::Result<Readable> {
+        let damaged = self.storage.damaged_replica(log::GroupId(group.0), replica.0)?;
+        let copy = Salvaged::copy(damaged, (group, replica), kind, &self.dir)?;
+        if let Some(loss) = Loss::of(group, copy.lost(), true) {
+            self.losses.record(loss)?;
+        }
+        Ok(Readable::Copy(Box::new(copy)))
     }
 
     fn purged(&self, group: GroupId) -> Result<Option<Position>> {

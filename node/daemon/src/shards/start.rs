@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{CollectionName, GroupId, Partition, Partitioner};
-use odgm_shard_server::cluster::records::replica_incarnation;
+use odgm_shard_server::cluster::records::{incarnation_bytes, replica_incarnation};
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard_server::repartition::ChangeTracker;
-use odgm_shard_server::replication::ReplicaParts;
 use odgm_shard_server::replication::raft::ReplicaData;
+use odgm_shard_server::replication::{ChangeSink, ReplicaParts};
 use odgm_shard_server::shard::{EventManager, Limits, ShardParts};
 use odgm_shard_server::state::Settings;
 use odgm_shard_server::supervision::Assigned;
@@ -17,7 +17,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{incomplete, reconfigure, restore};
+use super::{incomplete, journals, reconfigure, renumbered, restore};
 use crate::admin;
 use crate::config::Storage;
 use crate::process::pressure::pressure;
@@ -59,6 +59,53 @@ impl WantedReplica {
             }
         }
     }
+
+    /// Replaces the incarnation if the replica has lost changes.
+    async fn renew_if_renumbered(
+        &mut self,
+        host: &ShardHost,
+        assigned: Assigned,
+        is_incomplete: bool,
+    ) -> anyhow::Result<()> {
+        let has_no_source =
+            is_incomplete && assigned.kind == Replication::Raft && self.shard.replicas.len() == 1;
+        match renumbered::renew(host, assigned, has_no_source).await {
+            Ok(None) => {}
+            Ok(Some(new)) => (self.incarnation_bytes, self.incarnation) = (incarnation_bytes(&new), new),
+            Err(error) if assigned.kind == Replication::Raft => {
+                return Err(error.context("renewing the incarnation"));
+            }
+            // These kinds serve without a majority. The replica stays marked, so its next start tries again.
+            Err(_) => self.incarnation_bytes = *Uuid::new_v4().as_bytes(),
+        }
+        Ok(())
+    }
+}
+
+/// Opens the storage of a replica. Also returns whether the replica is incomplete.
+async fn open(
+    host: &Arc<ShardHost>,
+    assigned: Assigned,
+    wanted: &WantedReplica,
+    sink: ChangeSink,
+) -> anyhow::Result<(ReplicaParts, bool)> {
+    let (stores, storage, Assigned { group, replica, .. }) = (host.stores.clone(), wanted.storage, assigned);
+    let opening = move || {
+        let was_emptied = storage == Storage::Memory
+            && stores.storage.keep_in_memory(odgm_storage::log::GroupId(group.0), replica.0)?;
+        let parts = stores.replica(group, replica, sink)?;
+        journals::switch(&stores, assigned);
+        anyhow::Ok((parts, stores.is_incomplete(group, replica)?, was_emptied))
+    };
+    let (parts, incomplete, was_emptied) =
+        tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
+    if was_emptied {
+        host.supervisor
+            .refill_memory(assigned, &wanted.shard.replicas, parts.data.storage())
+            .await
+            .context("copying the objects")?;
+    }
+    Ok((parts, incomplete))
 }
 
 pub(super) async fn start(
@@ -82,25 +129,8 @@ pub(super) async fn start(
     let events = EventManager::new(wanted.settings.history.is_some());
     let inbox = host.captures.inbox(group, &wanted.collection);
     let tracker = Arc::<ChangeTracker>::default();
-    let (stores, sink) = (host.stores.clone(), tracker.sink(inbox.sink(events.sink())));
-    let replica = wanted.record.replica;
-    let opening = move || {
-        let was_emptied = wanted.storage == Storage::Memory
-            && stores.storage.keep_in_memory(odgm_storage::log::GroupId(group.0), replica.0)?;
-        anyhow::Ok((
-            stores.replica(group, replica, sink)?,
-            stores.is_incomplete(group, replica)?,
-            was_emptied,
-        ))
-    };
-    let (parts, incomplete, was_emptied) =
-        tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
-    if was_emptied {
-        host.supervisor
-            .refill_memory(assigned, &placement, parts.data.storage())
-            .await
-            .context("copying the objects")?;
-    }
+    let (parts, incomplete) = open(host, assigned, &wanted, tracker.sink(inbox.sink(events.sink()))).await?;
+    wanted.renew_if_renumbered(host, assigned, incomplete).await?;
     let opened = host.member.now();
     let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
@@ -137,6 +167,9 @@ pub(super) async fn start(
     let object = odgm_shard_server::start::partitioned_shard(parts, wanted.partition_by)
         .context("serving the shard")?;
     object.allow_formats(wanted.formats);
+    if wanted.storage == Storage::Memory {
+        object.share_memory(host.stores.storage.memory().clone());
+    }
     let stop = host.member.stop.child_token();
     let running = Arc::new(RunningReplica {
         group,

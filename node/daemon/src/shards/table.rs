@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
-use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, ReplicaRecord};
 use odgm_shard_server::repartition::ChangeTracker;
 use odgm_shard_server::replication::{Opened, Role, ShardStatus};
 use odgm_shard_server::runtime::CoreRuntime;
@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Storage;
 use crate::repartition::progress::Sending;
 
 /// The history that a partition keeps while the disk is nearly full.
@@ -107,6 +108,8 @@ pub(crate) struct Shards {
     not_released: Mutex<BTreeMap<GroupId, ReplicaId>>,
     /// Whether history is trimmed because the disk is nearly full.
     trims_history: AtomicBool,
+    /// The history that each replica in memory may keep; `None` until the budget is measured.
+    memory_history_bytes: Mutex<Option<u64>>,
     /// The last revision of the records that this node has fully reconciled.
     pub(crate) reconciled: AtomicU64,
     /// Notified when a replica may start again after a repair.
@@ -177,21 +180,32 @@ impl Shards {
     /// Trims the history of all shards, or restores the retention configured for their collections.
     pub(crate) fn trim_history(&self, map: &ClusterMap, trims: bool) {
         self.trims_history.store(trims, Ordering::Relaxed);
+        self.apply_settings(map);
+    }
+
+    /// Limits the history of each replica in memory.
+    pub(crate) fn limit_memory_history(&self, map: &ClusterMap, bytes: u64) {
+        if self.memory_history_bytes.lock().unpoisoned().replace(bytes) != Some(bytes) {
+            self.apply_settings(map);
+        }
+    }
+
+    fn apply_settings(&self, map: &ClusterMap) {
         for (_, running) in self.all() {
             if let Some(collection) = map.collections.get(&running.collection) {
-                running.apply_settings(self.settings(&collection.record.spec));
+                running.apply_settings(self.settings(&collection.record));
             }
         }
     }
 
-    /// Returns the settings of a collection, with reduced history while the disk is nearly full.
-    pub(crate) fn settings(&self, spec: &CollectionSpec) -> Settings {
-        let mut settings = spec.settings();
-        if self.trims_history.load(Ordering::Relaxed) {
-            settings.history = settings
-                .history
-                .map(|retain| Retain { bytes: retain.bytes.min(TRIMMED_HISTORY_BYTES), ..retain });
-        }
+    /// Returns the settings of a collection, with reduced history while the disk or the memory is nearly full.
+    pub(crate) fn settings(&self, collection: &CollectionRecord) -> Settings {
+        let for_disk = self.trims_history.load(Ordering::Relaxed).then_some(TRIMMED_HISTORY_BYTES);
+        let for_memory =
+            self.memory_history_bytes.lock().unpoisoned().filter(|_| collection.storage == Storage::Memory);
+        let most = for_disk.into_iter().chain(for_memory).min().unwrap_or(u64::MAX);
+        let mut settings = collection.spec.settings();
+        settings.history = settings.history.map(|retain| Retain { bytes: retain.bytes.min(most), ..retain });
         settings
     }
 

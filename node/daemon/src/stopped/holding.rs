@@ -1,6 +1,6 @@
 //! What a stopped node holds of each partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
@@ -10,7 +10,7 @@ use odgm_shard_server::state::{ObjectView, Usage};
 use odgm_storage::Error::{Corrupt, Refused};
 use odgm_storage::doctor::StoppedReplica;
 
-use super::StoppedNode;
+use super::{StoppedNode, stored};
 
 /// One partition on a stopped node.
 #[derive(Debug, Default)]
@@ -65,21 +65,46 @@ impl StoppedNode {
         let Some(&replica) = self.replicas.get(&group) else {
             return Ok(Holding::missing("no replica on this node"));
         };
-        let copied = self
-            .contents
-            .copy(odgm_storage::log::GroupId(group.0), replica.0)
-            .map_err(odgm_shard_server::Error::from);
+        let failed = || format!("failed to read {}/{partition}", collection.spec.name);
+        if let Some(copy) = self.salvaged(group, replica, collection.spec.replication).with_context(failed)? {
+            let view = ObjectView::new(copy.data().view());
+            read(&view)?;
+            let (usage, revision) = (view.usage()?, view.revision());
+            let problem = self.doubt(group, replica, &copy.voters()?, false);
+            return Ok(Holding { replica: Some(replica), problem, revision, usage, updated_unix_ms: None });
+        }
+        let copied = self.contents.copy(stored(group), replica.0).map_err(odgm_shard_server::Error::from);
         let examined = copied.and_then(|copy| Ok((self.examine(&copy, collection, (group, replica))?, copy)));
         let (holding, copy) = match examined {
             Err(odgm_shard_server::Error::Storage(error @ (Corrupt { .. } | Refused { .. }))) => {
                 return Ok(Holding::missing(format!("the replica is damaged: {error}")));
             }
-            other => other.with_context(|| format!("failed to read {}/{partition}", collection.spec.name))?,
+            other => other.with_context(failed)?,
         };
         if holding.replica.is_some() {
             read(&ObjectView::new(copy.data().view()))?;
         }
         Ok(holding)
+    }
+
+    /// Returns why a replica may lack more than its last writes.
+    fn doubt(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        voters: &BTreeSet<ReplicaId>,
+        is_quarantined: bool,
+    ) -> Option<String> {
+        let doubt = if is_quarantined {
+            "the replica differed from the majority"
+        } else if !voters.is_empty() && !voters.contains(&replica) {
+            "the replica was being moved, and may be far behind"
+        } else if self.restore.is_rebuilding(group) {
+            "the replica was being rebuilt"
+        } else {
+            return None;
+        };
+        Some(doubt.to_owned())
     }
 
     /// Brings the copy of a replica up to date and describes it.
@@ -89,8 +114,7 @@ impl StoppedNode {
         collection: &CollectionRecord,
         (group, replica): (GroupId, ReplicaId),
     ) -> odgm_shard_server::Result<Holding> {
-        let mut problem =
-            self.restore.is_rebuilding(group).then(|| "the replica was being rebuilt".to_owned());
+        let mut problem = self.doubt(group, replica, &BTreeSet::new(), false);
         let mut updated_unix_ms = None;
         if collection.spec.replication == Replication::Raft {
             let replayed = replay(copy)?;
@@ -99,12 +123,9 @@ impl StoppedNode {
                 return Ok(Holding::missing(
                     damage.unwrap_or_else(|| "the replica had received nothing".into()),
                 ));
-            } else if replayed.is_quarantined {
-                problem = Some("the replica differed from the majority".to_owned());
-            } else if !replayed.voters.contains(&replica) {
-                problem = Some("the replica was being moved, and may be far behind".to_owned());
             }
-            problem = damage.or(problem);
+            problem =
+                damage.or_else(|| self.doubt(group, replica, &replayed.voters, replayed.is_quarantined));
             updated_unix_ms =
                 Some(odgm_shard_server::ntp::unix_ms(replayed.table.log_time())).filter(|time| *time > 0);
         } else if !copy.has_stored_data() && !collection.is_volatile() {

@@ -1,7 +1,8 @@
 //! Turns a stopped node into the only node of a new cluster.
 //!
 //! 1. `node.json` is marked, so that no node starts on the directory.
-//! 2. Each Raft replica becomes the only voter of its group. Replicas that are not kept move to `damaged/`.
+//! 2. Damaged replicas are salvaged, and each Raft replica becomes the only voter of its group. Replicas that are not
+//!    kept move to `damaged/`.
 //! 3. The system replica does the same, and replaces the records in that step.
 //! 4. `node.json` gets a new node id and a new cluster id, and loses the mark.
 //!
@@ -9,22 +10,24 @@
 //! new ids keep out the old nodes, and even the original of this directory if it is a copy.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
+
 use std::sync::Arc;
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, recovery};
 use odgm_shard_server::replication::raft::stopped::make_only_voter;
+use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::Operation;
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::disk::{Disk, RealDisk};
 use uuid::Uuid;
 
-use super::StoppedNode;
+use super::{StoppedNode, check_owner, stored};
+use crate::disk::losses::Loss;
 use crate::disk::stores::RESTORED;
-use crate::membership::identity::{self, Identity, Membership};
+use crate::membership::identity::{Identity, Membership};
 use crate::membership::{installation, succession};
 
 impl StoppedNode {
@@ -36,13 +39,33 @@ impl StoppedNode {
              save the data with `odgm backup FILE --data {}`",
             self.dir.display()
         );
-        let owner = |path: &std::path::Path| std::fs::metadata(path).map(|metadata| metadata.uid());
-        let (node, this) = (owner(&self.dir.join(identity::FILE))?, owner(self.scratch.path())?);
         anyhow::ensure!(
-            this != 0 || node == 0,
-            "the node could not use files that root writes: run this command as the owner of {} (uid {node})",
+            self.lost_in(GroupId::SYSTEM).is_empty(),
+            "damage has cost this node a part of the cluster records: recover another node, or save the data with \
+ `odgm backup FILE --data {}`",
             self.dir.display()
         );
+        check_owner(&self.dir, self.scratch.path())
+    }
+
+    /// Replaces the damaged replicas that stay with salvaged copies, as of the next open of the storage.
+    fn commit_salvaged(&self, kept: &BTreeMap<GroupId, ReplicaId>) -> anyhow::Result<()> {
+        let system = (GroupId::SYSTEM, self.membership.system_replica, Replication::Raft);
+        let kept = self.map.shards().filter_map(|(_, collection, _, shard)| {
+            Some((shard.group, *kept.get(&shard.group)?, collection.spec.replication))
+        });
+
+        for (group, replica, kind) in kept.chain([system]) {
+            if self.salvaged(group, replica, kind)?.is_some() {
+                let damaged = self.contents.damaged_replica(stored(group), replica.0)?;
+                let copy = Salvaged::copy(damaged, (group, replica), kind, &self.dir)?;
+                Loss::of(group, copy.lost(), false).map(|loss| self.losses.record(loss)).transpose()?;
+                copy.commit(ReplicaRecord { replica, node: self.identity.node }, Uuid::new_v4())?;
+            }
+        }
+        if !self.contents.has_usable_log() {
+            self.contents.set_log_aside()?;
+        }
         Ok(())
     }
 
@@ -61,7 +84,8 @@ impl StoppedNode {
         let incarnation = || *Uuid::new_v4().as_bytes();
         let records = recovery::keep_only(&self.map, (&self.record, new.node), kept, incarnation)?;
 
-        Identity { recovering: true, ..self.identity }.save(&disk, dir)?;
+        Identity { recovering: true, ..self.identity.clone() }.save(&disk, dir)?;
+        self.commit_salvaged(kept)?;
         let storage = self.contents.into_storage()?;
         storage.give_up_others(|group, replica| match GroupId(group.0) {
             GroupId::SYSTEM => replica == system_replica.0,
@@ -92,7 +116,7 @@ fn take_over(
     member: ReplicaRecord,
     operation: Option<Operation>,
 ) -> anyhow::Result<()> {
-    let (stored, replica) = (odgm_storage::log::GroupId(group.0), member.replica.0);
+    let (stored, replica) = (stored(group), member.replica.0);
     if storage.log().damaged().iter().any(|(damaged, _)| *damaged == stored) {
         storage.remove_log(stored)?;
     }

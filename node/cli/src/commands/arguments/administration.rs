@@ -128,6 +128,12 @@ pub enum Cluster {
         after_help = "Needed only with `cluster.upgrade: manual`. All nodes must be running the new version."
     )]
     Finalize,
+    /// List the keys that were lost when damaged replicas were salvaged.
+    Losses {
+        /// Also dismiss them, so that they are no longer a problem in the status.
+        #[arg(long)]
+        dismiss: bool,
+    },
 }
 
 /// `odgm cluster status`.

@@ -64,6 +64,8 @@ const EXAMPLES: &[&str] = &[
     "cluster status --watch",
     "cluster check users",
     "cluster finalize",
+    "cluster losses",
+    "cluster losses --dismiss",
     "node list",
     "node slow",
     "node slow odgm-2 --limit 5",

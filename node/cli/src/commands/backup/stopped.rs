@@ -12,6 +12,7 @@ use odgm_shard_protocol::object::{CollectionName, Value};
 use odgm_shard_server::cluster::CollectionRecord;
 use odgm_shard_server::state::Selection;
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 use crate::backup::{BackupWriter, Header, NewBackup, Section, Source};
 use crate::commands::progress::{self, Unit};
@@ -57,6 +58,7 @@ fn copy_node(
     };
     let collections = names.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
     let keys = inspect(node, &collections, &mut backup.header, stop)?;
+    backup.header.lost = node.lost();
     let (writer, header) = BackupWriter::start(backup).context(WRITE_FAILED)?;
     let (mut sections, bar) = (Vec::new(), progress::bar("backing up", Some(keys), Unit::Items));
     for collection in collections {
@@ -102,9 +104,15 @@ fn inspect(
             holdings.push(node.read(collection, partition, |_| Ok(()))?);
             bar.inc(1);
         }
+        // After a loss, the backup is no later state of earlier ones, so --keep deletes none of them.
+        let has_lost = collection.shards.iter().any(|shard| node.has_lost(shard.group));
         let source = Source {
             cluster: Some(node.cluster().to_string()),
-            origin: collection.origin().to_owned(),
+            origin: if has_lost {
+                Uuid::new_v4().simple().to_string()
+            } else {
+                collection.origin().to_owned()
+            },
             incarnation: collection.incarnation.clone(),
             revisions: holdings.iter().map(|holding| holding.revision).sum(),
             has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),

@@ -35,7 +35,13 @@ impl Plan {
         let bar = progress::bar("reading partitions", Some(node.map.shards().count() as u64), Unit::Items);
         let mut collections = Vec::new();
         for record in node.map.collections.values().map(|collection| &collection.record) {
-            let partitions = node.holdings(record, || bar.inc(1))?;
+            let mut partitions = node.holdings(record, || bar.inc(1))?;
+            for (shard, holding) in record.shards.iter().zip(&mut partitions) {
+                let lost = node.lost_in(shard.group);
+                if !lost.is_empty() {
+                    holding.problem = Some(format!("the replica is damaged: {}", lost.join("; ")));
+                }
+            }
             collections.push(Collection { record: record.clone(), partitions });
         }
         let others = node.map.node_records().into_iter().filter(|other| other.id != node.record.id);

@@ -102,6 +102,12 @@ pub const CATALOG: &[(&str, &str)] = &[
     ("odgm_storage_read_bytes_total", "Bytes that were read from the storage layer"),
     ("odgm_storage_written_bytes_total", "Bytes that were written to the storage layer"),
     ("odgm_storage_seconds_total", "Time spent in calls to the storage layer"),
+    ("odgm_memory_collections_bytes", "Memory that the collections in memory use, including their history"),
+    (
+        "odgm_memory_collections_limit_bytes",
+        "Memory that the collections in memory share (storage.memory_bytes)",
+    ),
+    ("odgm_undismissed_losses", "Salvages that have lost data, until `odgm cluster losses --dismiss`"),
     ("odgm_disk_free_bytes", "Free space on the disk of the data directory"),
     ("odgm_disk_kept_bytes", "Free space that the node reserves. Below it, only deletes are accepted"),
     ("odgm_disk_total_bytes", "Size of the disk of the data directory"),

@@ -1,0 +1,108 @@
+//! Decides when a running node needs a salvage, which it performs at its next start with `storage.salvage: auto`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_transport::uptime;
+
+use super::stores::Stores;
+use crate::config::Salvage;
+use crate::member::{Failure, Member};
+use crate::membership::identity::replace_file;
+
+/// The file with which a node asks its next start for a salvage. It lists the damaged groups.
+pub(crate) const WANTED: &str = "salvage-wanted";
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that has salvaged at its start runs for this long before it restarts for further damage. A failing disk
+/// would otherwise keep it from serving anything.
+const LEAST_UPTIME: Duration = Duration::from_secs(600);
+
+/// What the salvage at the start of this process has achieved.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Attempt {
+    /// The groups that it was meant to replace, and did not.
+    pub(crate) failed: BTreeSet<GroupId>,
+    /// The groups that it has replaced.
+    pub(crate) replaced: BTreeSet<GroupId>,
+}
+
+impl Attempt {
+    /// Returns whether damage in a group is worth a restart.
+    fn is_due(&self, group: GroupId, uptime: Duration) -> bool {
+        !self.failed.contains(&group) && (!self.replaced.contains(&group) || uptime >= LEAST_UPTIME)
+    }
+}
+
+/// Returns the command that salvages the replicas of a stopped node.
+pub(crate) fn repair_command(dir: &Path) -> String {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).display().to_string();
+    let is_plain = dir.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
+    let dir = if is_plain { dir } else { format!("'{}'", dir.replace('\'', r"'\''")) };
+    format!("odgm doctor --data {dir} --repair")
+}
+
+/// Returns whether the records place a group on this node and on no other.
+pub(crate) fn is_only_replica(records: &ClusterMap, node: NodeId, group: GroupId) -> bool {
+    if group == GroupId::SYSTEM {
+        return records.nodes.keys().eq([&node]);
+    }
+    let mut shards = records.placed().map(|placed| placed.shard).filter(|shard| shard.group == group);
+    shards.any(|shard| shard.replicas.iter().map(|replica| replica.node).eq([node]))
+}
+
+/// Watches for damage in the only replicas until the node stops.
+pub(crate) async fn watch(member: Arc<Member>, stores: Arc<Stores>) {
+    while member.config.salvage == Salvage::Auto
+        && member.stop.run_until_cancelled(uptime::pause(CHECK_INTERVAL)).await.is_some()
+    {
+        let damaged = stores.storage.damage().into_keys().map(|group| GroupId(group.0));
+        let groups =
+            damaged.filter(|group| is_only_replica(&member.records(), member.node, *group)).collect();
+        if request(&member, &stores, groups).await {
+            return;
+        }
+    }
+}
+
+/// Stops the node for a salvage of damaged groups, if that is automatic and promising. Returns whether it does.
+pub(crate) async fn request(member: &Member, stores: &Arc<Stores>, groups: Vec<GroupId>) -> bool {
+    if member.config.salvage != Salvage::Auto
+        || !groups.iter().any(|group| stores.salvage.is_due(*group, member.now()))
+    {
+        return false;
+    }
+    let (stores, list) =
+        (stores.clone(), groups.iter().map(|group| format!("{group}\n")).collect::<String>());
+    let written =
+        tokio::task::spawn_blocking(move || replace_file(&stores.disk, &stores.dir, WANTED, list.as_bytes()));
+    if !matches!(written.await, Ok(Ok(()))) {
+        return false;
+    }
+    member.needs_restart.store(true, Ordering::Relaxed);
+    member.fail(Failure::Start("the node must restart to salvage a damaged replica".to_owned()));
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_does_not_restart_in_a_loop() {
+        let attempt = Attempt { failed: [GroupId(1)].into(), replaced: [GroupId(2)].into() };
+        let due = |uptime| [1, 2, 3].map(|group| attempt.is_due(GroupId(group), uptime));
+        assert_eq!(due(Duration::ZERO), [false, false, true]);
+        assert_eq!(due(LEAST_UPTIME), [false, true, true]);
+    }
+
+    #[test]
+    fn the_advised_command_quotes_its_directory() {
+        assert_eq!(repair_command(Path::new("/var/lib/odgm")), "odgm doctor --data /var/lib/odgm --repair");
+        assert_eq!(repair_command(Path::new("/a b/$x's")), r"odgm doctor --data '/a b/$x'\''s' --repair");
+    }
+}
