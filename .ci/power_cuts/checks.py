@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 SETTLING_SECONDS = 20
 """How long replicas may take to serve, to converge and to expire keys."""
-REPAIR_MESSAGES = "earlier copy", "rebuilding a", "corrupt"
+REPAIR_MESSAGES = "earlier copy", "rebuilding a", "corrupt", "salvag", "is damaged"
 
 
 class Violation(Exception):
@@ -129,7 +129,7 @@ def check_position(partition: Partition, recovered: Recovered) -> None:
     require(partition.may_lose_writes or recovered.transaction >= partition.acknowledged, f"writes are lost: {state}")
 
 
-def check_incarnation(session: zenoh.Session, partition: Partition, recovered: Recovered) -> None:
+def check_incarnation(session: zenoh.Session, partition: Partition, recovered: Recovered, is_alone: bool) -> None:
     """A partition that went back needs a new incarnation, and one that cannot lose writes keeps its own."""
 
     def check_is_renewed() -> None:
@@ -137,8 +137,10 @@ def check_incarnation(session: zenoh.Session, partition: Partition, recovered: R
         loss = f"{partition.path} went back from transaction {partition.acknowledged} to {recovered.transaction}"
         require(incarnation != partition.incarnation, f"{loss}, but kept its incarnation")
 
-    if recovered.transaction < partition.acknowledged:
-        # A node renews the incarnation only after it has become ready.
+    if recovered.transaction < partition.acknowledged and is_alone:
+        check_is_renewed()
+    elif recovered.transaction < partition.acknowledged:
+        # A group of several replicas learns of its loss only after it has elected a leader.
         eventually(check_is_renewed)
     elif not partition.may_lose_writes:
         require(partition.incarnation in (None, recovered.incarnation), f"{partition.path} has a new incarnation")

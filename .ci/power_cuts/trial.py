@@ -143,7 +143,7 @@ class Trial:
         checks.check_position(partition, recovered)
         # Each leaderless replica has its own incarnation, and any of them may reply.
         if len(self._machines) == 1 or not partition.kind.is_leaderless:
-            checks.check_incarnation(grid.session, partition, recovered)
+            checks.check_incarnation(grid.session, partition, recovered, is_alone=len(self._machines) == 1)
         if recovered.transaction < partition.acknowledged:
             self._coverage.permitted_losses += 1
             self._coverage.late_incarnations += recovered.incarnation == partition.incarnation

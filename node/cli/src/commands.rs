@@ -68,6 +68,9 @@ fn run(cli: Cli) -> u8 {
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
+    if matches!(cli.command, Command::Start(_)) {
+        start::prepare_allocator();
+    }
     // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
     // variable at startup, so the program re-executes itself.
     let serves = matches!(

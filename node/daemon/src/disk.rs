@@ -1,5 +1,6 @@
 //! This node's storage, and the tasks that watch its health and free space.
 
+pub(crate) mod attempt;
 pub(crate) mod local;
 pub(crate) mod losses;
 pub(crate) mod reclaim;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime as _};
+use odgm_storage::composite::is_damage;
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
@@ -346,7 +347,11 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(survey::watch(context.survey.clone(), presence));
     tasks.spawn(restore::watch(context.host.clone()));
     tasks.spawn(storage_health::watch(context.member.clone(), context.host.stores.clone()));
-    tasks.spawn(salvage::watch(context.member.clone(), context.host.stores.clone()));
+    tasks.spawn(salvage::watch(
+        context.member.clone(),
+        context.host.stores.clone(),
+        context.host.supervisor.clone(),
+    ));
     tasks.spawn(space::watch(context.disk.clone()));
     tasks.spawn(reclaim::follow(context.disk.clone()));
     tasks.spawn(full_followers::follow(context.disk.clone()));
@@ -399,6 +404,7 @@ async fn join_cluster(
     tasks.spawn(shards::follow(context.host.clone()));
     tasks.spawn(repartition::follow(context.admin.repartitions.clone()));
     tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
+    tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(system.clone().keep_flushed()));
     tasks.spawn(leader_balance::follow(context.member.clone()));
     tasks.spawn(background::follow(context.host.consistency.clone()));
     tasks.spawn(background::expire_reports(context.host.consistency.clone()));
@@ -420,7 +426,9 @@ async fn join_cluster(
 /// Stops a node whose system shard did not start.
 async fn fail_to_join(context: &NodeContext, error: &anyhow::Error) {
     let (stores, mut reason) = (&context.host.stores, format!("{error:#}"));
-    if context.host.supervisor.condition(SYSTEM_GROUP).needs_source() {
+    if context.host.supervisor.condition(SYSTEM_GROUP).needs_source()
+        || error.downcast_ref().is_some_and(is_damage)
+    {
         if salvage::request(&context.member, stores, vec![SYSTEM_GROUP]).await {
             return;
         }

@@ -3,33 +3,36 @@
 //! Reading changes nothing in the directory. Each replica is opened as a temporary copy that shares the tables of
 //! the original, and its whole log is applied to that copy. A damaged replica is salvaged into a temporary store.
 
+mod damage;
 mod holding;
 mod new_cluster;
 mod repair;
 pub(crate) mod unattended;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord, Replication};
-use odgm_shard_server::replication::raft::stopped::replay;
 use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::state::ObjectView;
+use odgm_shard_server::supervision::Assigned;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::doctor::{Contents, Doctor};
 use odgm_storage::unpoisoned::Unpoisoned;
 use tempfile::TempDir;
 
+pub use self::damage::check;
+use self::damage::{read_contents, read_records, system};
 pub use self::holding::Holding;
 pub use self::repair::{Repaired, repair};
 use crate::disk::losses::{Loss, Losses};
 use crate::membership::abandoned_records;
-use crate::membership::identity::{self, Identity, Membership};
+use crate::membership::identity::{Identity, Membership};
 
 /// The replicas that were examined for damage, with a copy of those that have any.
 type Copies = Mutex<BTreeMap<GroupId, Option<Arc<Salvaged>>>>;
@@ -87,9 +90,9 @@ impl StoppedNode {
             "the cluster records in {} were being rebuilt when the node stopped: use another node",
             dir.display()
         );
-        let contents = doctor.contents().with_context(|| format!("failed to read {}", dir.display()))?;
-        let system = (GroupId::SYSTEM, membership.system_replica);
-        let read = salvage(&contents, system, Replication::Raft, scratch.path())
+        let contents = read_contents(doctor).with_context(|| format!("failed to read {}", dir.display()))?;
+
+        let read = salvage(&contents, system(membership.system_replica), scratch.path())
             .map_err(Into::into)
             .and_then(|copy| match &copy {
                 Some(salvaged) => {
@@ -154,47 +157,17 @@ impl StoppedNode {
         if let Some(copy) = copies.get(&group) {
             return Ok(copy.clone());
         }
-        let copy = salvage(&self.contents, (group, replica), kind, self.scratch.path())?;
+        let copy = salvage(&self.contents, Assigned { group, replica, kind }, self.scratch.path())?;
         Ok(copies.entry(group).or_insert(copy).clone())
     }
-}
-
-fn stored(group: GroupId) -> odgm_storage::log::GroupId {
-    odgm_storage::log::GroupId(group.0)
 }
 
 /// Returns a copy of a replica in `scratch`, if the replica is damaged.
 fn salvage(
     contents: &Contents,
-    (group, replica): (GroupId, ReplicaId),
-    kind: Replication,
+    assigned: Assigned,
     scratch: &Path,
 ) -> odgm_shard_server::Result<Option<Arc<Salvaged>>> {
-    if !contents.is_damaged(stored(group), replica.0)? {
-        return Ok(None);
-    }
-    let damaged = contents.damaged_replica(stored(group), replica.0)?;
-    Ok(Some(Arc::new(Salvaged::copy(damaged, (group, replica), kind, scratch)?)))
-}
-
-/// Refuses to write as root into the directory of another user. `own` is a directory that this process has created.
-fn check_owner(dir: &Path, own: &Path) -> anyhow::Result<()> {
-    let owner = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.uid());
-    let (node, this) = (owner(&dir.join(identity::FILE))?, owner(own)?);
-    anyhow::ensure!(
-        this != 0 || node == 0,
-        "the node could not use files that root writes: run this command as the owner of {} (uid {node})",
-        dir.display()
-    );
-    Ok(())
-}
-
-/// Returns the records, and whether their replica is quarantined.
-fn read_records(contents: &Contents, replica: ReplicaId) -> anyhow::Result<(ClusterMap, bool)> {
-    let copy = contents.copy(stored(GroupId::SYSTEM), replica.0)?;
-    let replayed = replay(&copy)?;
-    if let Some(damage) = &replayed.log_damage {
-        anyhow::bail!("{damage}");
-    }
-    Ok((ClusterMap::read(&replayed.table.view())?, replayed.is_quarantined))
+    let is_damaged = damage::is_damaged(contents, assigned)?;
+    is_damaged.then(|| damage::salvage(contents, assigned, scratch).map(Arc::new)).transpose()
 }

@@ -11,9 +11,9 @@ use crate::composite::{
 };
 use crate::data::fjall::workarounds::mirror;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine};
-use crate::disk::RealDisk;
+use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::ReadOnlyLog;
-use crate::log::{FjallLog, GroupId};
+use crate::log::{FjallLog, GroupId, LogState};
 use crate::salvage::{DamagedLog, DamagedReplica};
 use crate::{Error, Result};
 
@@ -43,7 +43,9 @@ impl Doctor {
         let dir = self.log_dir();
         let log = match layers.log {
             LogBackend::AppendLog => match ReadOnlyLog::open(&RealDisk, &dir) {
-                Err(error) if !is_damage(&error) => return Err(error),
+                Err(error) if !is_damage(&error) && !matches!(error, Error::NotFound { .. }) => {
+                    return Err(error);
+                }
                 read => read.map(|log| LogSource::Segments(Arc::new(log))),
             },
             LogBackend::Fjall => {
@@ -144,6 +146,40 @@ impl Contents {
         self.log.is_ok()
     }
 
+    /// Returns the bounds of the log of a group.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] if it is damaged.
+    pub fn log_state(&self, group: GroupId) -> Result<LogState> {
+        self.log.clone()?.state(group)
+    }
+
+    /// Returns whether the log is readable and has no vote of a group.
+    pub fn lacks_vote(&self, group: GroupId) -> bool {
+        match &self.log {
+            Ok(LogSource::Segments(log)) => !log.has_voted(group),
+            Ok(LogSource::Copy(log)) => log.group(group).is_ok_and(|log| log.vote().is_none()),
+            _ => false,
+        }
+    }
+
+    /// Treats the log as unusable, because the caller knows that files of it are missing.
+    pub fn distrust_log(&mut self) {
+        let path = self.doctor.log_dir();
+        self.salvaged_log = DamagedLog::read_incomplete(&path).into();
+        self.log = Err(Error::Corrupt { path, offset: 0, what: "log: files are missing".to_owned() });
+    }
+
+    /// Durably marks a replica as one in memory, whether or not it has a directory.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn keep_in_memory(&self, group: GroupId, replica: u64) -> Result<()> {
+        let dir = self.doctor.shards_dir().join(format!("{}-{replica}", group.0));
+        RealDisk.create_dir_all(&dir)?;
+        replica_files::write(&RealDisk, &dir, Layers::MEMORY_MARKER, b"")
+    }
+
     /// Moves the directory of a replica to `damaged/`.
     ///
     /// # Errors
@@ -157,6 +193,7 @@ impl Contents {
     /// # Errors
     /// Any disk error.
     pub fn set_log_aside(&self) -> Result<String> {
+        RealDisk.create_dir_all(&self.doctor.log_dir())?;
         aside::move_aside(&self.doctor.dir, &self.doctor.log_dir())
     }
 

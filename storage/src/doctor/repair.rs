@@ -14,6 +14,7 @@ use crate::composite::damage::DAMAGED;
 use crate::composite::{Layers, LogLayer};
 use crate::disk::{Disk, OpenMode, RealDisk};
 
+use crate::log::{SYSTEM, wait_durable};
 use crate::snapshot::checkpoints;
 
 /// Result of a repair.
@@ -85,7 +86,8 @@ impl Doctor {
         let tail = report.findings.iter().find(|finding| finding.remedy == Remedy::CutTail);
         let Some((tail, layers)) = tail.zip(report.layers) else { return Ok(()) };
         // A clean close would hide from the node that the machine may have lost writes.
-        drop(log::open(layers.log, &self.log_dir(), options)?);
+        let (log, _) = log::open(layers.log, &self.log_dir(), options)?;
+        wait_durable(|durable| log.group(SYSTEM)?.sync(durable))?;
         done.push(format!(
             "truncated the log tail at offset {:?} of {}",
             tail.offset.unwrap_or(0),

@@ -35,6 +35,13 @@ impl DamagedLog {
         Ok(DamagedLog(Source::Segments(Arc::new(SalvagedLog::read(dir)?))))
     }
 
+    /// Like [`DamagedLog::read`], for a log that is known to lack frames.
+    pub(crate) fn read_incomplete(dir: &Path) -> Result<Self> {
+        let mut log = SalvagedLog::read(dir)?;
+        log.lose_frames();
+        Ok(DamagedLog(Source::Segments(Arc::new(log))))
+    }
+
     pub(crate) fn of(log: Arc<dyn AppendOnlyLogStorage>) -> Self {
         DamagedLog(Source::Open(log))
     }

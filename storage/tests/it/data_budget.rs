@@ -45,7 +45,7 @@ fn an_invalid_worker_count_is_rejected_with_a_reason() {
         let refused = FjallEngine::new(&DataStoreOptions { worker_threads, ..DataStoreOptions::default() });
         let Err(Error::Options { option, reason }) = refused else { panic!("{refused:?}") };
         assert_eq!(option, "worker_threads");
-        assert!(worker_threads > 2 || reason.contains("deadlocks"), "{reason}");
+        assert!(reason.contains(if worker_threads < 2 { "below 2" } else { "above 64" }), "{reason}");
     }
 }
 

@@ -6,9 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use odgm_storage::data::fjall::FjallData;
-use odgm_storage::data::{
-    ApplicationDataStorage,  DataView, Durability, Keyspace, WriteBatch,
-};
+use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
 use rand::{RngCore, SeedableRng};
 
 use crate::child;
@@ -80,7 +78,7 @@ fn no_store_has_threads_of_its_own() {
     let before = stores[0].view();
     (1..2 * GROWN).for_each(|number| write(&stores[0], number));
     wait_until("the store has flushed", || stores[0].statistics().tables > 0);
-assert_eq!(own_workers(), 0);
+    assert_eq!(own_workers(), 0);
     assert_eq!((count(&*before), count(&*stores[0].view())), (1, 2 * GROWN));
 }
 

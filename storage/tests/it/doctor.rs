@@ -130,6 +130,17 @@ pub(crate) fn flip(path: &Path, at: usize) {
 }
 
 /// Returns the most severe finding.
+/// Returns the offset of a vote of group 7 that a later summary repeats.
+fn first_vote(log: &Path) -> usize {
+    std::fs::read(log).unwrap().windows(6).position(|window| window == b"vote 7").unwrap()
+}
+
+/// Returns an offset in a frame of group 7 whose last entries are not purged.
+pub(crate) fn needed_entry(log: &Path) -> usize {
+    let vote = first_vote(log);
+    vote + std::fs::read(log).unwrap()[vote..].windows(7).position(|window| window == b"payload").unwrap()
+}
+
 fn worst(report: &Report) -> &Finding {
     report.findings.first().expect("something was found")
 }
@@ -154,15 +165,12 @@ fn a_flipped_bit_in_any_kind_of_file_is_reported_with_a_remedy() {
     use Remedy::{Refill, ReplaceNode, SetAside, WriteLayers};
     use Severity::{Damage, Warning};
     let (first, middle, end) = (|_: &Path| 0, |path: &Path| used(path) / 2, |path: &Path| used(path) - 3);
-    let payload = |path: &Path| {
-        let bytes = std::fs::read(path).unwrap();
-        bytes.windows(6).position(|window| window == b"vote 7").unwrap()
-    };
-    let cases: [Case; 19] = [
+    let cases: [Case; 20] = [
         (AppendLog, &["storage"], middle, Part::Node, Damage, WriteLayers),
         (AppendLog, &["log/0000000000000001.log"], |_| 3, Part::Log, Warning, Remedy::None),
-        (AppendLog, &["log/0000000000000001.log"], |_| 520, Part::Log, Damage, ReplaceNode),
-        (AppendLog, &["log/0000000000000001.log"], payload, Part::Log, Damage, Refill),
+        (AppendLog, &["log/0000000000000001.log"], |_| 520, Part::Log, Warning, Remedy::None),
+        (AppendLog, &["log/0000000000000001.log"], first_vote, Part::Log, Warning, Remedy::None),
+        (AppendLog, &["log/0000000000000001.log"], needed_entry, Part::Log, Damage, Refill),
         (AppendLog, &["log/0000000000000001.log"], |_| 1023, Part::Log, Warning, Remedy::None),
         (Fjall, &["log/mark"], |_| 30, Part::Log, Warning, Remedy::None),
         (Fjall, &["log/db", ".jnl"], middle, Part::Log, Damage, ReplaceNode),
@@ -262,27 +270,27 @@ fn a_torn_tail_is_reported_and_truncated_by_repair() {
 }
 
 #[test]
-fn repair_abandons_a_replica_with_a_damaged_log_and_keeps_the_others() {
+fn a_frame_header_with_two_wrong_bytes_makes_the_whole_log_unusable() {
+    let dir = stopped(LogBackend::AppendLog);
+    [520, 540].into_iter().for_each(|at| flip(&file(dir.path(), &["log/0000000000000001.log"]), at));
+    let report = check(dir.path());
+    assert_eq!((worst(&report).severity, worst(&report).remedy), (Severity::Damage, Remedy::ReplaceNode));
+}
+
+#[test]
+fn repair_moves_no_data_of_a_replica_with_a_damaged_log() {
     let dir = stopped(LogBackend::AppendLog);
     let path = file(dir.path(), &["log/0000000000000001.log"]);
-    let bytes = std::fs::read(&path).unwrap();
-    let vote = bytes.windows(6).position(|window| window == b"vote 7");
-    flip(&path, vote.unwrap());
+    flip(&path, needed_entry(&path));
+    let before = files(dir.path());
     let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-    assert!(repair.done.iter().any(|done| done.contains("abandoned replica 1 of group 7")), "{repair:?}");
-    let [lost] = &repair.report.findings[..] else { panic!("{repair:?}") };
-    assert_eq!((lost.severity, lost.group), (Severity::Lost, Some(HIT)));
-    assert!(!repair.report.is_healthy());
-    assert!(dir.path().join("damaged/shards/7-1/data/1").exists(), "nothing is deleted");
-    let again = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-    assert_eq!((again.done.len(), again.report.findings.len()), (0, 1), "{again:?}");
+    let [damage] = &repair.report.findings[..] else { panic!("{repair:?}") };
+    assert_eq!((damage.severity, damage.group), (Severity::Damage, Some(HIT)));
+    assert!(repair.done.is_empty() && files(dir.path()) == before, "{repair:?}");
 
     let storage = open(dir.path(), LogBackend::AppendLog).unwrap();
-    let refused = storage.shard(HIT, 1).unwrap_err();
-    assert!(
-        matches!(&refused, Error::Refused { reason, .. } if reason.contains("the node rebuilds it")),
-        "{refused}"
-    );
+    assert!(matches!(storage.shard(HIT, 1), Err(Error::Corrupt { .. })));
+    assert_eq!(storage.damage(), [(HIT, odgm_storage::composite::Damage::Log)].into());
     assert_eq!(value(&storage.shard(GroupId(8), 1).unwrap()).as_deref(), Some("newest"));
     // The replacement replica starts empty and has a new id.
     storage.remove_shard(HIT, 1).unwrap();
@@ -308,16 +316,19 @@ fn repair_marks_a_replica_with_damaged_data_and_keeps_its_log() {
 }
 
 #[test]
-fn an_interrupted_repair_resumes() {
+fn a_replica_that_an_earlier_version_abandoned_stays_refused() {
     let dir = stopped(LogBackend::AppendLog);
-    // The repair completed only its first step, writing the marker.
     std::fs::write(dir.path().join("shards/7-1/lost"), "").unwrap();
     let report = check(dir.path());
     assert_eq!((worst(&report).severity, worst(&report).remedy), (Severity::Lost, Remedy::Refill));
     let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
     assert_eq!(worst(&repair.report).remedy, Remedy::Refill, "{repair:?}");
-    assert_eq!(repair.report.checked.groups, 2, "the group left the log");
-    assert!(dir.path().join("damaged/shards/7-1/data/1").exists());
+    assert!(dir.path().join("shards/7-1/data/1").exists());
+    let refused = open(dir.path(), LogBackend::AppendLog).unwrap().shard(HIT, 1).unwrap_err();
+    assert!(
+        matches!(&refused, Error::Refused { reason, .. } if reason.contains("the node rebuilds it")),
+        "{refused}"
+    );
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn a_damaged_or_uncleanly_closed_log_is_not_migrated() {
     };
     assert!(refuse(dir.path(), LogBackend::MemoryLog).contains("memory_log"));
     let path = file(dir.path(), &["log/0000000000000001.log"]);
-    let at = std::fs::read(&path).unwrap().windows(6).position(|window| window == b"vote 7").unwrap();
+    let at = crate::doctor::needed_entry(&path);
     flip(&path, at);
     assert!(refuse(dir.path(), LogBackend::Fjall).contains("damaged"));
     flip(&path, at);
@@ -214,7 +214,7 @@ fn snapshots_migrate_to_memory_only_if_the_data_is_on_disk_and_up_to_date() {
 fn damaged_data_or_data_without_a_log_is_not_migrated_to_memory() {
     let dir = stopped(LogBackend::AppendLog);
     let no_log = doctor(dir.path(), |doctor| doctor.migrate_data(DataBackend::Memory, &|_| Ok(None), 1));
-    assert!(no_log.unwrap_err().to_string().contains("has no log"));
+    assert!(no_log.unwrap_err().to_string().contains("has no Raft log"));
     flip(&file(dir.path(), &["7-1/data", "keyspaces/1/tables/"]), 40);
     let damaged = move_data(dir.path(), DataBackend::Memory).unwrap_err().to_string();
     assert!(damaged.contains("not healthy") && damaged.contains("7-1"), "{damaged}");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use odgm_storage::Error;
 use odgm_storage::disk::{Disk, OpenMode, RealDisk, SimDisk};
 use odgm_storage::log::suite::entry;
-use odgm_storage::log::{AppendLog, AppendOnlyLogStorage, GroupId, SyncPolicy, wait_durable};
+use odgm_storage::log::{AppendLog, AppendOnlyLogStorage, GroupId, LogPosition, SyncPolicy, wait_durable};
 
 use crate::log_script::{DIR, Model, State, held, listed, open, options, run, script, settle};
 
@@ -156,16 +156,19 @@ fn a_flipped_bit_in_any_byte_class_is_located_and_never_served() {
             for offset in offsets {
                 let found = flipped(&disk, &state, path, offset);
                 let expected: &[Found] = match class {
-                    Class::FrameHeader | Class::Slots | Class::Mark => &[Found::Refused],
-                    // A single corrupt byte is corrected.
+                    // A single corrupt byte in a header is corrected.
+                    Class::FrameHeader | Class::Slots | Class::Mark | Class::LastMark => &[Found::Blemish],
                     Class::SegmentHeader => &[Found::Blemish, Found::Harmless],
                     // The script removes group 3, which also discards earlier damage to that group.
                     Class::Entry | Class::Vote | Class::Position | Class::Removal if groups == [3] => {
-                        &[Found::Damaged, Found::Harmless]
+                        &[Found::Damaged, Found::Blemish, Found::Harmless]
                     }
-                    Class::Entry | Class::Vote | Class::Position | Class::Removal => &[Found::Damaged],
+                    // `flipped` has compared the vote and the entries of every group that is not reported.
+                    Class::Entry | Class::Vote | Class::Position | Class::Removal => {
+                        &[Found::Damaged, Found::Blemish]
+                    }
                     Class::Padding => &[Found::Blemish],
-                    Class::LastMark | Class::Unused => &[Found::Harmless],
+                    Class::Unused => &[Found::Harmless],
                 };
                 assert!(expected.contains(&found), "{class:?} at {offset} of {}: {found:?}", path.display());
                 *seen.entry((class, found)).or_default() += 1;
@@ -175,6 +178,39 @@ fn a_flipped_bit_in_any_byte_class_is_located_and_never_served() {
     println!("{seen:#?}");
     for class in [Class::Slots, Class::Entry, Class::Vote, Class::Position, Class::Padding, Class::LastMark] {
         assert!(seen.keys().any(|(seen, _)| *seen == class), "no byte of {class:?} was flipped");
+    }
+}
+
+#[test]
+fn damage_costs_a_group_only_if_it_still_needs_that_frame() {
+    let disk = SimDisk::new(3);
+    let log = open(&disk, SyncPolicy::Batch).unwrap();
+    let group = log.group(GroupId(1)).unwrap();
+    let append = |index, payload: &[u8]| {
+        group.append(vec![entry(1, index, payload)], Box::new(|outcome| outcome.unwrap())).unwrap();
+        settle(&log);
+    };
+    let vote = |vote: &'static [u8]| {
+        group.save_vote(vote.into(), Box::new(|outcome| outcome.unwrap())).unwrap();
+        settle(&log);
+    };
+    vote(b"first vote");
+    append(0, b"purged entry");
+    append(1, b"needed entry");
+    group.purge(LogPosition { term: 1, index: 0 }).unwrap();
+    settle(&log);
+    vote(b"later vote");
+    append(2, b"last entry");
+    let (state, path) = (held(&*log), segments(&disk).remove(0));
+    let bytes = disk.bytes(&path).unwrap();
+    for (text, expected) in [
+        ("first vote", Found::Blemish),
+        ("purged entry", Found::Blemish),
+        ("needed entry", Found::Damaged),
+        ("later vote", Found::Damaged),
+    ] {
+        let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
+        assert_eq!(flipped(&disk, &state, &path, offset as u64), expected, "{text}");
     }
 }
 

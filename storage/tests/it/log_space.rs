@@ -230,3 +230,32 @@ fn a_log_starts_small_and_its_segments_grow_with_it() {
     drop((group, log));
     assert!(held(&*open()) == expected);
 }
+
+#[test]
+fn the_log_shrinks_after_its_entries_are_purged_and_kills_do_not_grow_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let open =
+        || AppendLog::open_stepped(Arc::new(RealDisk), dir.path(), AppendLogOptions::default()).unwrap();
+    let log = open();
+    let group = log.group(GroupId(1)).unwrap();
+    for index in 0..100 {
+        group.append(vec![entry(1, index, &vec![7; 1 << 20])], Box::new(|o| o.unwrap())).unwrap();
+        settle(&log);
+    }
+    assert!(log.disk_bytes() > 100 << 20);
+    group.purge(LogPosition { term: 1, index: 99 }).unwrap();
+    for _ in 0..6 {
+        log.shrink();
+        settle(&log);
+    }
+    let small = log.disk_bytes();
+    assert!(small <= 16 << 20, "{small} bytes for an empty log");
+    drop((group, log));
+    for index in 100..130 {
+        let log = open();
+        log.group(GroupId(1)).unwrap().append(vec![entry(1, index, b"x")], Box::new(|o| o.unwrap())).unwrap();
+        settle(&log);
+        assert!(log.disk_bytes() <= small, "{} bytes after a kill", log.disk_bytes());
+    }
+    assert_eq!(held(&*open())[&1].entries.len(), 30);
+}

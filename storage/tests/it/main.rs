@@ -5,6 +5,7 @@
 mod child;
 mod composite;
 mod composite_health;
+mod composite_journal;
 mod composite_layers;
 mod corpus;
 mod data;

@@ -42,7 +42,7 @@ pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, F
         let repaired = repaired.map_err(|error| Failure::Refused(format!("{error:#}")))?;
         (repaired.done, repaired.lost, repaired.report)
     } else {
-        (Vec::new(), Vec::new(), doctor.check().map_err(|error| refused(&error))?)
+        (Vec::new(), Vec::new(), stopped::check(doctor, &arguments.data).map_err(|error| refused(&error))?)
     };
     report.findings.splice(0..0, check_identity(&arguments.data));
     match format {

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
 use futures_util::future::maybe_done;
-use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess};
+use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess, Size};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
@@ -83,10 +83,26 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
 fn restart() -> std::io::Error {
     tracing::info!("restarting");
     odgm_node_daemon::process::telemetry::flush_log();
+    execute_again(None)
+}
+
+/// Makes the allocator of a node with little memory return freed pages within milliseconds. By default it keeps them
+/// for a second, which under load adds more than the write buffer. The allocator reads the variable only when the
+/// process starts. A value chosen by the user is kept.
+pub(super) fn prepare_allocator() {
+    const PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10");
+    let is_small = MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024));
+    if is_small && std::env::var_os(PURGE_DELAY.0).is_none() {
+        let error = execute_again(Some(PURGE_DELAY));
+        tracing::warn!(%error, "failed to configure the allocator; using its defaults");
+    }
+}
+
+fn execute_again(variable: Option<(&str, &str)>) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     match std::env::current_exe() {
-        Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).exec(),
+        Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).envs(variable).exec(),
         Err(error) => error,
     }
 }

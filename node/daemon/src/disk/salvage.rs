@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::supervision::Supervisor;
 use odgm_transport::uptime;
 
+use super::losses::shard_name;
 use super::stores::Stores;
 use crate::config::Salvage;
 use crate::member::{Failure, Member};
@@ -18,25 +21,6 @@ use crate::membership::identity::replace_file;
 /// The file with which a node asks its next start for a salvage. It lists the damaged groups.
 pub(crate) const WANTED: &str = "salvage-wanted";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has salvaged at its start runs for this long before it restarts for further damage. A failing disk
-/// would otherwise keep it from serving anything.
-const LEAST_UPTIME: Duration = Duration::from_secs(600);
-
-/// What the salvage at the start of this process has achieved.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Attempt {
-    /// The groups that it was meant to replace, and did not.
-    pub(crate) failed: BTreeSet<GroupId>,
-    /// The groups that it has replaced.
-    pub(crate) replaced: BTreeSet<GroupId>,
-}
-
-impl Attempt {
-    /// Returns whether damage in a group is worth a restart.
-    fn is_due(&self, group: GroupId, uptime: Duration) -> bool {
-        !self.failed.contains(&group) && (!self.replaced.contains(&group) || uptime >= LEAST_UPTIME)
-    }
-}
 
 /// Returns the command that salvages the replicas of a stopped node.
 pub(crate) fn repair_command(dir: &Path) -> String {
@@ -55,17 +39,36 @@ pub(crate) fn is_only_replica(records: &ClusterMap, node: NodeId, group: GroupId
     shards.any(|shard| shard.replicas.iter().map(|replica| replica.node).eq([node]))
 }
 
-/// Watches for damage in the only replicas until the node stops.
-pub(crate) async fn watch(member: Arc<Member>, stores: Arc<Stores>) {
-    while member.config.salvage == Salvage::Auto
-        && member.stop.run_until_cancelled(uptime::pause(CHECK_INTERVAL)).await.is_some()
-    {
-        let damaged = stores.storage.damage().into_keys().map(|group| GroupId(group.0));
-        let groups =
-            damaged.filter(|group| is_only_replica(&member.records(), member.node, *group)).collect();
-        if request(&member, &stores, groups).await {
+/// Returns the groups whose local replica has met damage, or cannot start from its files. Never blocks.
+pub(crate) fn damaged(
+    member: &Member,
+    stores: &Stores,
+    supervisor: &Supervisor<CoreRuntime>,
+) -> BTreeSet<GroupId> {
+    let failing =
+        member.shards.failing().into_keys().filter(|group| supervisor.condition(*group).needs_source());
+    stores.storage.damage().into_keys().map(|group| GroupId(group.0)).chain(failing).collect()
+}
+
+/// Watches for damage in the only replicas until the node stops. Requests a salvage, or logs the command for it.
+pub(crate) async fn watch(
+    member: Arc<Member>,
+    stores: Arc<Stores>,
+    supervisor: Arc<Supervisor<CoreRuntime>>,
+) {
+    let mut logged = Vec::new();
+    while member.stop.run_until_cancelled(uptime::pause(CHECK_INTERVAL)).await.is_some() {
+        let (mut groups, records) =
+            (Vec::from_iter(damaged(&member, &stores, &supervisor)), member.records());
+        groups.retain(|group| is_only_replica(&records, member.node, *group));
+        if request(&member, &stores, groups.clone()).await {
             return;
         }
+        for group in groups.iter().filter(|group| !logged.contains(*group)) {
+            let (shard, command) = (shard_name(&records, *group), repair_command(&stores.dir));
+            tracing::error!("the only replica of {shard} is damaged: stop the node, and run `{command}`");
+        }
+        logged = groups;
     }
 }
 
@@ -91,14 +94,6 @@ pub(crate) async fn request(member: &Member, stores: &Arc<Stores>, groups: Vec<G
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_does_not_restart_in_a_loop() {
-        let attempt = Attempt { failed: [GroupId(1)].into(), replaced: [GroupId(2)].into() };
-        let due = |uptime| [1, 2, 3].map(|group| attempt.is_due(GroupId(group), uptime));
-        assert_eq!(due(Duration::ZERO), [false, false, true]);
-        assert_eq!(due(LEAST_UPTIME), [false, true, true]);
-    }
 
     #[test]
     fn the_advised_command_quotes_its_directory() {

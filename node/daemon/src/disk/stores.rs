@@ -19,8 +19,8 @@ use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
 use odgm_storage::disk::{Disk, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
 
+use super::attempt::Attempt;
 use super::losses::Losses;
-use super::salvage::Attempt;
 use crate::config::{Configuration, LogBackend, MemoryLimit};
 use crate::membership::identity::Identity;
 use crate::membership::{installation, succession};
@@ -161,6 +161,22 @@ impl Stores {
             }
         }
         Ok(None)
+    }
+
+    /// Fails if the node has replicas and its system shard has never voted. A node without peers would start a new
+    /// cluster around them. Blocks on disk I/O.
+    pub(crate) fn check_log_exists(&self) -> odgm_storage::Result<()> {
+        let system = odgm_storage::log::GroupId(GroupId::SYSTEM.0);
+        if self.storage.replicas()?.iter().all(|(group, _)| *group == system)
+            || self.log.group(system)?.vote().is_some()
+        {
+            return Ok(());
+        }
+        Err(odgm_storage::Error::Corrupt {
+            path: self.dir.join("log"),
+            offset: 0,
+            what: "log: files are missing".to_owned(),
+        })
     }
 
     /// Opens the storage of one replica, creating it if necessary. Blocks on disk I/O.

@@ -25,6 +25,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use uuid::Uuid;
 
 use crate::context::NodeContext;
+use crate::disk::salvage;
 use crate::health::readiness::Readiness;
 use crate::health::writes::Writes;
 use crate::member::Failure;
@@ -53,7 +54,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) stalled: BTreeSet<NodeId>,
     /// The local replicas that are being rebuilt.
     pub(crate) rebuilding: BTreeMap<GroupId, Condition>,
-    /// The groups in whose local replica the storage has found damage.
+    /// The groups whose local replica is damaged.
     pub(crate) damaged: BTreeSet<GroupId>,
     /// The group of each loss that was not dismissed.
     pub(crate) losses: Vec<GroupId>,
@@ -150,7 +151,7 @@ impl NodeSnapshot {
             disk_hangs: context.host.supervisor.disk_hangs(),
             stalled: context.host.supervisor.stalled(),
             rebuilding: context.host.supervisor.rebuilding(),
-            damaged: context.host.stores.storage.damage().into_keys().map(|group| GroupId(group.0)).collect(),
+            damaged: salvage::damaged(&context.member, &context.host.stores, &context.host.supervisor),
             losses: context.host.stores.losses.groups(),
             spilled: context.host.stores.storage.memory().measure().spilled,
             data_dir: context.host.stores.dir.clone(),

@@ -27,6 +27,11 @@ fn recoveries(cluster: Uuid) -> u128 {
     if cluster.get_version_num() == 8 { (cluster.as_u128() >> 64) & MAX_RECOVERIES } else { 0 }
 }
 
+/// Returns whether `odgm recover` has made this cluster.
+pub(crate) fn is_recovered(cluster: Uuid) -> bool {
+    recoveries(cluster) > 0
+}
+
 /// Returns a new id that supersedes `cluster` and all its predecessors.
 pub(crate) fn successor(cluster: Uuid) -> Uuid {
     let count = MAX_RECOVERIES.min(recoveries(cluster) + 1);

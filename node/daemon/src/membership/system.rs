@@ -12,6 +12,7 @@ use odgm_shard_server::replication::raft::{RaftShard, RaftShardOptions};
 use odgm_shard_server::replication::{ChangeSink, Role, ShardFactory, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::state::{Command, Operation, Outcome};
+use odgm_storage::data::ApplicationDataStorage;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
@@ -22,6 +23,8 @@ use crate::membership::identity::Membership;
 pub(crate) const SYSTEM_GROUP: GroupId = GroupId::SYSTEM;
 /// Number of attempts to change the records when there are concurrent changes.
 const ATTEMPTS: usize = 5;
+/// How long the records of a single node may be only in its log.
+const FLUSH_DELAY: Duration = Duration::from_secs(2);
 /// Timeout for an applied change to appear in the map.
 const MAP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -31,6 +34,7 @@ pub(crate) struct SystemShard {
     pub(crate) raft: Arc<RaftShard<CoreRuntime>>,
     map: watch::Sender<Arc<ClusterMap>>,
     changed: Arc<Notify>,
+    data: Arc<dyn ApplicationDataStorage>,
 }
 
 impl SystemShard {
@@ -49,6 +53,7 @@ impl SystemShard {
         let parts = tokio::task::spawn_blocking(move || stores.replica(SYSTEM_GROUP, replica, sink))
             .await
             .context("opening the system shard")??;
+        let data = parts.data.storage();
         // Internal callers set no deadlines of their own.
         let raft = RaftShardOptions { request_deadline: factory.raft.deadline, ..factory.raft.clone() };
         let raft = odgm_shard_server::start::raft_shard(parts, factory.raft_router.clone(), raft)
@@ -65,7 +70,7 @@ impl SystemShard {
         }
         // A record of a later version is no reason to rebuild the replica. The storage reports damage itself.
         let map = map.map_err(|error| anyhow::anyhow!("reading the cluster's records: {error}"))?;
-        Ok(Arc::new(SystemShard { raft, map: watch::Sender::new(Arc::new(map)), changed }))
+        Ok(Arc::new(SystemShard { raft, map: watch::Sender::new(Arc::new(map)), changed, data }))
     }
 
     /// Keeps the map up to date; runs until the node stops.
@@ -78,6 +83,21 @@ impl SystemShard {
                 outcome = status.changed() => if outcome.is_err() { return },
             }
             self.refresh();
+        }
+    }
+
+    /// Writes the records of a single node to its tables after each change. Every replica depends on them, so the loss of
+    /// one file must not cost them. Never completes.
+    pub(crate) async fn keep_flushed(self: Arc<Self>) {
+        let mut map = self.map();
+        loop {
+            tokio::time::sleep(FLUSH_DELAY).await;
+            let (is_alone, data) = (map.borrow_and_update().nodes.len() == 1, self.data.clone());
+            if is_alone && let Ok(Err(error)) = tokio::task::spawn_blocking(move || data.flush()).await {
+                tracing::debug!(%error, "failed to flush the cluster records");
+            }
+            // The sender is a field of `self`.
+            let _ = map.changed().await;
         }
     }
 

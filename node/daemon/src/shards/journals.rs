@@ -26,15 +26,27 @@ pub(super) async fn follow(host: &Arc<ShardHost>, map: &ClusterMap) {
         Some(Assigned { group, replica: host.member.shards.get(group)?.record.replica, kind })
     });
     let (stores, replicas): (_, Vec<_>) = (host.stores.clone(), system.into_iter().chain(running).collect());
-    let switching = move || replicas.into_iter().for_each(|assigned| switch(&stores, assigned));
+    let switching =
+        move || replicas.into_iter().filter_map(|assigned| switch(&stores, assigned).err()).count();
+    // The storage has recorded any damage.
     if let Err(error) = tokio::task::spawn_blocking(switching).await {
         tracing::error!(%error, "the task that moves the journals failed");
     }
 }
 
 /// Switches one open replica, if the formats allow it. Blocks on disk I/O.
-pub(super) fn switch(stores: &Stores, Assigned { group, replica, kind }: Assigned) {
-    if let Err(error) = stores.journal_in_log(group, replica, kind) {
-        tracing::warn!(%group, %error, "the replica keeps its own journal until its next start");
+///
+/// # Errors
+/// Fails if the journal does not continue the data.
+pub(super) fn switch(
+    stores: &Stores,
+    Assigned { group, replica, kind }: Assigned,
+) -> odgm_storage::Result<()> {
+    match stores.journal_in_log(group, replica, kind) {
+        Err(error @ odgm_storage::Error::Full { .. }) => {
+            tracing::warn!(%group, %error, "the replica keeps its own journal until its next start");
+            Ok(())
+        }
+        switched => switched,
     }
 }

@@ -16,9 +16,9 @@ use odgm_transport::uptime;
 use tokio_util::sync::CancellationToken;
 
 use crate::member::Failure;
-use crate::membership::abandoned_records;
 use crate::membership::identity::Membership;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::membership::{abandoned_records, succession};
 use crate::peers::messages::NodeRequest;
 use crate::peers::system_requests::ask_system_shard;
 use crate::shards::host::ShardHost;
@@ -79,7 +79,12 @@ pub(crate) async fn start_system_shard(
     host: &ShardHost,
     membership: &Membership,
 ) -> anyhow::Result<Arc<SystemShard>> {
-    let is_alone = host.member.config.cluster.peers.is_empty() && membership.initial_members.len() == 1;
+    let began_alone = membership.initial_members.len() == 1 || succession::is_recovered(membership.cluster);
+    let is_alone = host.member.config.cluster.peers.is_empty() && began_alone;
+    if is_alone {
+        let stores = host.stores.clone();
+        tokio::task::spawn_blocking(move || stores.check_log_exists()).await??;
+    }
     loop {
         if let Some(_claim) = host.supervisor.claim(SYSTEM_GROUP) {
             let is_restored = host.volume.is_restored(SYSTEM_GROUP);

@@ -94,7 +94,7 @@ async fn open(
         let was_emptied = storage == Storage::Memory
             && stores.storage.keep_in_memory(odgm_storage::log::GroupId(group.0), replica.0)?;
         let parts = stores.replica(group, replica, sink)?;
-        journals::switch(&stores, assigned);
+        journals::switch(&stores, assigned)?;
         anyhow::Ok((parts, stores.is_incomplete(group, replica)?, was_emptied))
     };
     let (parts, incomplete, was_emptied) =

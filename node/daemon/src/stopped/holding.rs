@@ -10,7 +10,8 @@ use odgm_shard_server::state::{ObjectView, Usage};
 use odgm_storage::Error::{Corrupt, Refused};
 use odgm_storage::doctor::StoppedReplica;
 
-use super::{StoppedNode, stored};
+use super::StoppedNode;
+use super::damage::stored;
 
 /// One partition on a stopped node.
 #[derive(Debug, Default)]

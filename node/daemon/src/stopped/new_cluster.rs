@@ -17,14 +17,15 @@ use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, recovery};
 use odgm_shard_server::replication::raft::stopped::make_only_voter;
-use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::Operation;
+use odgm_shard_server::supervision::Assigned;
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::disk::{Disk, RealDisk};
 use uuid::Uuid;
 
-use super::{StoppedNode, check_owner, stored};
+use super::StoppedNode;
+use super::damage::{self, check_owner, stored};
 use crate::disk::losses::Loss;
 use crate::disk::stores::RESTORED;
 use crate::membership::identity::{Identity, Membership};
@@ -57,8 +58,7 @@ impl StoppedNode {
 
         for (group, replica, kind) in kept.chain([system]) {
             if self.salvaged(group, replica, kind)?.is_some() {
-                let damaged = self.contents.damaged_replica(stored(group), replica.0)?;
-                let copy = Salvaged::copy(damaged, (group, replica), kind, &self.dir)?;
+                let copy = damage::salvage(&self.contents, Assigned { group, replica, kind }, &self.dir)?;
                 Loss::of(group, copy.lost(), false).map(|loss| self.losses.record(loss)).transpose()?;
                 copy.commit(ReplicaRecord { replica, node: self.identity.node }, Uuid::new_v4())?;
             }

@@ -9,16 +9,18 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::state::ObjectView;
+use odgm_shard_server::supervision::Assigned;
 use odgm_storage::Error;
 use odgm_storage::composite::{LogLayer, is_damage};
 use odgm_storage::disk::RealDisk;
 use odgm_storage::doctor::{Contents, Doctor, Report};
 use uuid::Uuid;
 
-use super::{check_owner, read_records, stored};
+use super::damage::{self, assigned_to, check_owner, read_contents, read_records, stored};
+use crate::config::Storage;
 use crate::disk::losses::{Loss, Losses, shard_name};
 use crate::disk::salvage::is_only_replica;
 use crate::membership::identity::Identity;
@@ -49,7 +51,7 @@ pub fn repair(dir: &Path, scratch: &Path) -> anyhow::Result<Repaired> {
     let (doctor, _scratch) = open()?;
     let mut repaired = Repaired { done: doctor.repair_layers()?, ..Repaired::default() };
     let identity = Identity::read(dir).ok().flatten().filter(|identity| !identity.recovering);
-    match (doctor.contents(), identity) {
+    match (read_contents(doctor), identity) {
         (Ok(contents), Some(Identity { node, membership: Some(membership), .. })) => {
             let losses = Losses::open(Arc::new(RealDisk), dir)?;
             let salvage = Salvage { contents, dir, scratch, node, losses, repaired: &mut repaired };
@@ -81,7 +83,7 @@ struct Salvage<'a> {
 
 impl Salvage<'_> {
     fn run(mut self, system_replica: ReplicaId) -> anyhow::Result<()> {
-        let system = self.copy(GroupId::SYSTEM, system_replica, Replication::Raft)?;
+        let system = self.copy(damage::system(system_replica), Storage::Disk)?;
         let has_lost_records = system.as_ref().is_some_and(|system| !system.lost().is_empty());
         let records = match &system {
             Some(system) => ClusterMap::read(&ObjectView::new(system.data().view()))?,
@@ -98,29 +100,34 @@ impl Salvage<'_> {
         if !is_alone && (has_lost_records || !has_usable_log) {
             return Ok(());
         }
-        let mut unlisted = Vec::new();
-        for (group, replica) in self.contents.replicas()? {
-            let (group, replica) = (GroupId(group.0), ReplicaId(replica));
-            let member = ReplicaRecord { replica, node: self.node };
-            match records
-                .placed()
-                .find(|placed| placed.shard.group == group && placed.shard.replicas.contains(&member))
+        // A node would otherwise form a new cluster around its replicas, and give their ids to other collections.
+        anyhow::ensure!(
+            !has_lost_records || (records.counters.is_some() && !records.nodes.is_empty()),
+            "the cluster records are lost, so no collection can be identified. Nothing was changed: keep the directory, \
+ start the node with an empty one, and restore a backup"
+        );
+        let node = self.node;
+        let assigned: Vec<_> = assigned_to(&records, node).collect();
+        for placed in records.placed().filter(|placed| is_only_replica(&records, node, placed.shard.group)) {
+            let Some(&one) = assigned.iter().find(|one| one.group == placed.shard.group) else { continue };
+            // The records run ahead of the group while a replica moves.
+            if let Some(copy) = self.copy(one, placed.collection.record.storage)?
+                && copy.voters()?.iter().all(|voter| *voter == one.replica)
             {
-                Some(placed) if is_only_replica(&records, self.node, group) => {
-                    let copy = self.copy(group, replica, placed.collection.record.spec.replication)?;
-                    // The records run ahead of the group while a replica moves.
-                    if let Some(copy) = copy
-                        && copy.voters()?.iter().all(|voter| *voter == replica)
-                    {
-                        self.commit(copy, &records, group, replica)?;
-                    }
-                }
-                None if group != GroupId::SYSTEM && (has_lost_records || !has_usable_log) => {
-                    unlisted.push((group, replica))
-                }
-                _ => {}
+                self.commit(copy, &records, one.group, one.replica)?;
             }
         }
+        let mut unlisted: Vec<_> = self
+            .contents
+            .replicas()?
+            .into_iter()
+            .map(|(group, replica)| (GroupId(group.0), ReplicaId(replica)))
+            .collect();
+        unlisted.retain(|(group, _)| {
+            (has_lost_records || !has_usable_log)
+                && *group != GroupId::SYSTEM
+                && assigned.iter().all(|one| one.group != *group)
+        });
         // The node would take these for replicas of deleted collections, and delete them.
         for (group, replica) in &unlisted {
             self.repaired.done.push(self.contents.set_replica_aside(stored(*group), replica.0)?);
@@ -140,19 +147,19 @@ impl Salvage<'_> {
     }
 
     /// Returns a copy of a replica if it is damaged.
-    fn copy(
-        &self,
-        group: GroupId,
-        replica: ReplicaId,
-        kind: Replication,
-    ) -> anyhow::Result<Option<Salvaged>> {
-        if !self.contents.is_damaged(stored(group), replica.0)? {
+    fn copy(&self, assigned: Assigned, storage: Storage) -> anyhow::Result<Option<Salvaged>> {
+        let Assigned { group, replica, .. } = assigned;
+        if !damage::is_damaged(&self.contents, assigned)? {
             return Ok(None);
         }
         check_owner(self.dir, self.scratch)?;
-        let damaged = self.contents.damaged_replica(stored(group), replica.0)?;
-        let copy = Salvaged::copy(damaged, (group, replica), kind, self.dir);
-        copy.map(Some).with_context(|| format!("replica {replica} of group {group}"))
+        if storage == Storage::Memory {
+            self.contents.keep_in_memory(stored(group), replica.0)?;
+        }
+        let copy = damage::salvage(&self.contents, assigned, self.dir);
+        copy.map(Some).with_context(|| {
+            format!("copying replica {replica} of group {group}, which needs as much free space as its data")
+        })
     }
 
     fn commit(

@@ -9,7 +9,8 @@ use odgm_storage::composite::is_damage;
 
 use super::repair::repair;
 use crate::config::{Configuration, Salvage};
-use crate::disk::salvage::{Attempt, WANTED, repair_command};
+use crate::disk::attempt::Attempt;
+use crate::disk::salvage::{WANTED, repair_command};
 use crate::disk::stores::Stores;
 
 /// The directory for the temporary files of a repair.

@@ -288,6 +288,8 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("storage.data.write_buffer_bytes", "64 bananas", Some("1KiB")),
     ("storage.data.max_bytes", "[]", Some("1KiB")),
     ("storage.health_interval", "10", Some("0s")),
+    ("storage.salvage", "always", None),
+    ("storage.memory_bytes", "lots", Some("1KiB")),
     ("raft.heartbeat", "100", Some("0s")),
     ("raft.reads", "1", Some("follower")),
     ("raft.election", "500ms", Some("600ms..400ms")),

@@ -132,6 +132,10 @@ fn the_configuration_page_matches_the_doc_comments() {
         .get_mut("Configuration")
         .unwrap()
         .retain(|section| !["captures", "collection_storage", "partition_by"].contains(&&*section.name));
+    let sections = types.get_mut("Configuration").unwrap();
+    let of_storage: Vec<_> =
+        sections.extract_if(.., |key| ["salvage", "memory_bytes"].contains(&&*key.name)).collect();
+    types.get_mut("StorageOptions").unwrap().extend(of_storage);
     let further =
         types.remove("CollectionDefinition").unwrap().into_iter().filter(|part| part.name != "spec");
     types.get_mut("CollectionSpec").unwrap().extend(further);

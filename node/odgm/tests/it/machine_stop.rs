@@ -33,8 +33,8 @@ async fn holds(client: &GridClient, object: &str) {
     assert_eq!(found.value, object.as_bytes());
 }
 
-fn is_marked(cluster: &Cluster, node: usize) -> bool {
-    let shards = std::fs::read_dir(cluster[node].data_dir().join("shards")).unwrap();
+fn is_marked(node: &Node) -> bool {
+    let shards = std::fs::read_dir(node.data_dir().join("shards")).unwrap();
     shards.map(|replica| replica.unwrap().path().join("incomplete")).any(|mark| mark.exists())
 }
 
@@ -47,7 +47,7 @@ async fn nodes_recover_with_their_remaining_data_after_a_machine_crash() {
     stop_with_the_machine(&mut cluster, &[2]);
     put(&client, "bob").await;
     cluster[2].restart();
-    until("a replica that caught up has no mark", || !is_marked(&cluster, 2));
+    until("a replica that caught up has no mark", || !is_marked(&cluster[2]));
     // If all nodes crash together, they continue with the data they have.
     stop_with_the_machine(&mut cluster, &[0, 1, 2]);
     cluster.restart();
@@ -55,7 +55,7 @@ async fn nodes_recover_with_their_remaining_data_after_a_machine_crash() {
         holds(&client, object).await;
     }
     put(&client, "carol").await;
-    until("no replica has a mark", || (0..3).all(|node| !is_marked(&cluster, node)));
+    until("no replica has a mark", || (0..3).all(|node| !is_marked(&cluster[node])));
     client.session().close().unwrap();
 }
 
@@ -93,4 +93,30 @@ fn no_cluster_is_bootstrapped_while_a_node_holds_data_of_an_earlier_cluster() {
     std::fs::remove_dir_all(cluster[1].data_dir().join("damaged")).unwrap();
     cluster[1].launch();
     cluster.iter_mut().for_each(Node::await_ready);
+}
+
+#[test]
+fn every_kind_gets_a_new_incarnation_before_it_serves_after_unsynced_writes() {
+    let mut node = Node::start_with(None, &["storage.log.sync=none", "storage.data.sync=none"]);
+    let kinds = ["raft", "mst", "eventual", "none"];
+    for kind in kinds {
+        node.done(&["collection", "create", kind, "--replication", kind, "--partitions", "2"]);
+        node.done(&["put", &format!("{kind}/alice"), "1"]);
+    }
+    let incarnations = |node: &Node| kinds.map(|kind| node.json(&["meta", kind])["incarnation"].clone());
+    let before = incarnations(&node);
+    node.kill();
+    node.restart();
+    assert_eq!(incarnations(&node), before, "a killed process loses nothing");
+    node.kill();
+    for record in ["boot", "log/boot"] {
+        std::fs::write(node.data_dir().join(record), "another boot").unwrap();
+    }
+    node.restart();
+    let after = incarnations(&node);
+    assert!(before.iter().zip(&after).all(|(before, after)| before != after), "{before:?} {after:?}");
+    until("no replica has a mark", || !is_marked(&node));
+    assert_eq!(node.terminate(), Some(0));
+    node.restart();
+    assert_eq!(incarnations(&node), after);
 }

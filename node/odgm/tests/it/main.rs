@@ -62,6 +62,7 @@ mod replace;
 mod replica_moves;
 mod restore;
 mod restored_volume;
+mod salvage;
 mod scenarios;
 mod secrets;
 mod sessions;

@@ -84,3 +84,25 @@ fn the_storage_is_described_and_restored_but_cannot_change() {
     assert_eq!(node.json(&["collection", "describe", "copy"])["storage"], "memory");
     assert_eq!(node.done(&["get", "copy/robot"]), "here");
 }
+
+#[test]
+fn collections_share_one_budget_and_a_node_with_less_memory_still_starts() {
+    let mut node = Node::start_with(None, &["storage.memory_bytes=4MiB"]);
+    let value = "x".repeat(100_000);
+    ["raft", "eventual"].into_iter().for_each(|kind| create(&node, kind));
+    // The history of these writes alone exceeds the budget.
+    (0..50).for_each(|_| drop(node.done(&["put", "eventual/robot", &value])));
+    let put = |node: &Node, number: usize| node.run(&["put", &format!("raft/{number}"), &value]);
+    let stored = (0..60).take_while(|number| put(&node, *number).status.success()).count();
+    assert!((25..45).contains(&stored), "{stored}");
+    assert!(node.refused(&["put", "eventual/other", &value]).contains("storage.memory_bytes"));
+    node.done(&["put", "default/other", &value]);
+
+    node.kill();
+    node.set("storage.memory_bytes=1MiB");
+    node.restart();
+    assert_eq!(node.done(&["get", &format!("raft/{}", stored - 1)]), value);
+    assert!(odgm_harness::stdout(&node.run(&["cluster", "status"])).contains("do not fit into the memory"));
+    (0..stored).for_each(|number| drop(node.done(&["delete", &format!("raft/{number}")])));
+    node.done(&["put", "raft/again", &value]);
+}

@@ -223,16 +223,16 @@ fn a_killed_recovery_keeps_the_node_from_starting_and_can_be_run_again() {
 }
 
 #[test]
-fn a_damaged_replica_is_named_and_set_aside() {
+fn a_damaged_replica_is_salvaged_and_set_aside() {
     let mut cluster = start(1, 2, &[]);
     let node = &mut cluster[0];
     // crc32("alice") is odd.
     node.done(&["put", "default/alice", "1"]);
     node.kill();
     std::fs::write(node.data_dir().join("shards/1-2/data/current"), "damaged").unwrap();
-    let refused = on_data(node, &["backup", &backups(node)]).unwrap_err();
-    assert!(refused.contains("default/0 (the replica is damaged"), "{refused}");
-    on_data(node, &["recover", "--yes", "--accept-loss", "default"]).unwrap();
+    let saved = on_data(node, &["backup", &backups(node)]).unwrap();
+    assert_eq!((&saved["objects"], &saved["lost"]), (&1.into(), &serde_json::json!([])));
+    on_data(node, &["recover", "--yes"]).unwrap();
     assert!(node.data_dir().join("damaged/shards/1-2").exists());
     node.restart();
     assert_eq!(node.json(&["list", "default"]).as_array().map(Vec::len), Some(1));

@@ -21,6 +21,8 @@ use crate::zenoh_client::{Answers, ask, session, until};
 const WRITTEN_UNIX_S: i64 = 1_797_552_000;
 /// The same for the data of version 0.2.0.
 const APPLICATION_WRITTEN_UNIX_S: i64 = 1_798_380_000;
+/// The same for the data of version 0.3.0.
+const FORMAT_6_WRITTEN_UNIX_S: i64 = 1_798_728_000;
 /// Longer values are recorded by their hash.
 const SHOWN_BYTES: usize = 100;
 
@@ -52,6 +54,36 @@ async fn data_with_the_log_on_fjall_is_preserved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_a_killed_node_with_the_log_on_fjall_is_preserved() {
     is_kept("fjall-log-killed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_6_that_was_written_behind_is_preserved() {
+    reopen("format-6-flushed-killed", FORMAT_6_WRITTEN_UNIX_S).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_6_in_memory_and_in_journals_is_preserved() {
+    reopen("format-6-robot-compacted-killed", FORMAT_6_WRITTEN_UNIX_S).await;
+}
+
+/// The reader for damaged replicas shares no code with the engine that wrote these files.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_of_intact_released_data_loses_nothing() {
+    for (name, written_unix_s) in
+        [("compacted-killed", WRITTEN_UNIX_S), ("format-6-robot-compacted-killed", FORMAT_6_WRITTEN_UNIX_S)]
+    {
+        let (mut node, expected) = unpack(name);
+        let replicas: Vec<_> = node[0].data_dir().join("shards").read_dir().unwrap().flatten().collect();
+        replicas.iter().for_each(|replica| std::fs::write(replica.path().join("damaged"), "").unwrap());
+        let repaired = crate::salvage::repair(&node[0]);
+        assert_eq!(
+            (repaired["done"].to_string().matches("salvaged").count(), &repaired["lost"]),
+            (replicas.len(), &json!([]))
+        );
+        keep_time(&mut node, written_unix_s);
+        node[0].launch();
+        assert_kept(&mut node, &expected).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,8 +206,8 @@ async fn state(session: &Session, collection: &str, partitions: &[Value], questi
 async fn partition(session: &Session, collection: &str, number: usize, first: u64) -> Value {
     let keys = ask(session, &format!("odgm/{collection}/{number}/**?end=1"), None).await;
     let events = ask(session, &format!("odgm/@ev/{collection}/{number}/**?from={first};end=1"), None).await;
-    // The collection of the mirrors keeps no events.
-    let end = if collection == "odgm-mirrors" { "UNSUPPORTED" } else { "END" };
+    // The collections of the mirrors and syncs keep no events.
+    let end = if ["odgm-mirrors", "odgm-sync"].contains(&collection) { "UNSUPPORTED" } else { "END" };
     assert_eq!((keys.codes(), events.codes()), (vec!["END"], vec![end]), "{collection}/{number}");
     let mut incarnations: Vec<_> = keys.samples.iter().chain(&events.samples).map(incarnation).collect();
     incarnations.sort();

@@ -64,6 +64,7 @@ impl Database {
         check_current_dir()?;
         tables::undo(path)?;
         version_files::check_versions(path)?;
+        version_files::check_trees(path, Keyspace::ALL.len())?;
         let watch: Arc<dyn Factory> = Arc::new(MergeWatch { space: space.clone(), path: path.to_owned() });
         let builder = without_workers(Fjall::builder(path))
             .max_cached_files(Some(OPEN_FILES))

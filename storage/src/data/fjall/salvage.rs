@@ -42,6 +42,7 @@ pub(crate) fn read(
         if !database.join(format!("keyspaces/{}/tables", keyspace as u8)).is_dir() {
             holes.push(Hole::everything(keyspace));
         }
+        runs.iter().flatten().try_for_each(TableFile::check_access)?;
         let gaps: Vec<Gap> = runs.iter().flatten().flat_map(|table| gaps(table, keyspace)).collect();
         let rows = |run: Vec<TableFile>| -> Box<dyn Iterator<Item = Version>> {
             Box::new(run.into_iter().flat_map(|table| table.blocks()).flatten().flatten())

@@ -12,7 +12,7 @@ use super::inner::Inner;
 use super::log_journal::{self, LogJournal};
 use super::view::FjallView;
 use super::workarounds::journal;
-use super::write_buffers::IDLE_REPLAY_BYTES;
+use super::write_behind::IDLE_REPLAY_BYTES;
 use super::{checkpoint, legacy, pointer, pointer::generation_dir, restore};
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,

@@ -11,11 +11,13 @@ use super::database::Database;
 use super::legacy::{self, LegacyJournal};
 use super::log_journal::LogJournal;
 use super::workarounds::tables::{self, Atomicity};
-use super::write_buffers::IDLE_REPLAY_BYTES;
+
 use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
+/// Bytes written to an idle buffer at which it is flushed. A smaller one is cheaper to replay than to flush.
+pub(super) const IDLE_REPLAY_BYTES: u64 = 1 << 20;
 /// A flush takes about thirty syncs. While more stores than this are open, a small buffer is therefore left to its
 /// journal at a close.
 const FLUSHED_AT_CLOSE: usize = 64;

@@ -11,6 +11,7 @@ use super::dirs::remove_dir;
 use super::generation::Generation;
 use super::inbox::{Calls, Inbox};
 use super::shared_space::SharedSpace;
+use super::write_behind::IDLE_REPLAY_BYTES;
 use crate::data::Keyspace;
 use crate::unpoisoned::Unpoisoned;
 
@@ -21,8 +22,7 @@ const SMALL_BYTES: u64 = 256 << 10;
 const IDLE: Duration = Duration::from_secs(30);
 /// Bytes written to a buffer at which it is flushed, to keep the replay of its journal short.
 const REPLAY_BYTES: u64 = 32 << 20;
-/// The same for an idle buffer. A smaller one is cheaper to replay than to flush.
-pub(super) const IDLE_REPLAY_BYTES: u64 = 1 << 20;
+
 /// Number of unmerged runs of tables at which a buffer waits for the merges, and so eventually stalls its writer.
 const BACKLOG_RUNS: usize = 24;
 /// Bytes written after which the thread measures again.

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{MEMORY_LOG, refused};
 use crate::Result;
-use crate::composite::{DataBackend, Layers, LogBackend, SnapshotBackend, aside};
+use crate::composite::{DataBackend, Layers, LogBackend, SnapshotBackend, aside, replica_files};
 use crate::data::{ApplicationDataStorage, DataStoreOptions, Direction, FjallEngine, Keyspace, MemoryData};
 use crate::disk::RealDisk;
 use crate::doctor::Doctor;
@@ -143,10 +143,11 @@ fn store_all(replicas: &[Replica], describe: Describe<'_>, now_unix_ms: u64) -> 
     for replica in replicas {
         if let Some(data) = data(&engine, replica)?
             && describe(data.clone())?.is_none()
-            && has_rows(&*data)?
+            // The rows of a journaled replica may be only in the log.
+&& (has_rows(&*data)? || replica_files::is_journaled(&replica.dir))
         {
             return Err(refused(format!(
-                "{} has no log (its collection uses replication none, mst or eventual) and would lose all \
+                "{} has no Raft log (its collection uses replication none, mst or eventual) and would lose all \
                  data whenever the node stops: delete the collection first, or keep the current data \
                  backend",
                 replica.dir.display()

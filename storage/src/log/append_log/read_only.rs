@@ -33,6 +33,12 @@ impl ReadOnlyLog {
         }
     }
 
+    /// Returns whether a group has a vote, or may have had one before it was damaged.
+    pub(crate) fn has_voted(&self, group: GroupId) -> bool {
+        self.0.damaged.contains_key(&group)
+            || self.0.groups.get(&group).is_some_and(|state| state.vote.is_some())
+    }
+
     /// Returns the consecutive entries that start at `from`, until their payloads reach `max_bytes`.
     pub(crate) fn read(&self, group: GroupId, from: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
         let Some(state) = self.0.groups.get(&group) else { return Ok(Vec::new()) };

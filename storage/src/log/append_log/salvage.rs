@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::frame::{BLOCK, FrameHeader, LogOffset, SegmentHeader};
+use super::frame::{BLOCK, CLOSED, FrameHeader, LogOffset, SegmentHeader};
 use super::record::{self, END, END_OF_EMPTY, RECORD_HEADER, Record, RecordKind, entry_kind};
 use super::segments;
 use crate::Result;
@@ -26,6 +26,8 @@ pub(crate) struct SalvagedLog {
     pub(crate) damaged_files: BTreeSet<PathBuf>,
     /// Whether frames of unknown groups are lost.
     lacks_frames: bool,
+    /// Whether the last frame so far was written by a clean close, and none has followed it.
+    is_closed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -58,13 +60,17 @@ struct Survey {
     nonce: u64,
     /// The predecessor of its first frame, if that is readable.
     follows: Option<u64>,
+    /// Whether the file has a header, and the size that it states.
+    is_whole: bool,
 }
 
 impl SalvagedLog {
     /// Reads every frame of the log in a directory.
     pub(crate) fn read(dir: &Path) -> Result<Self> {
-        let mut log =
-            SalvagedLog { paths: segments::find(&RealDisk, dir)?.segments, ..SalvagedLog::default() };
+        let mut log = match segments::find(&RealDisk, dir) {
+            Err(crate::Error::NotFound { .. }) => SalvagedLog::default(),
+            found => SalvagedLog { paths: found?.segments, ..SalvagedLog::default() },
+        };
         let (mut surveys, mut durable, mut oldest) = (BTreeMap::new(), LogOffset::default(), 0);
         for (&sequence, path) in &log.paths {
             let (bytes, nonce) = load(path, sequence)?;
@@ -75,15 +81,23 @@ impl SalvagedLog {
                 follows = follows.or_else(|| (frame.place.offset == BLOCK as u64).then_some(frame.previous));
                 (durable, oldest) = (durable.max(frame.durable), oldest.max(frame.oldest));
             }
-            surveys.insert(sequence, Survey { nonce, follows });
+            let is_whole =
+                SegmentHeader::decode(&bytes).is_ok_and(|header| header.bytes == bytes.len() as u64);
+            surveys.insert(sequence, Survey { nonce, follows, is_whole });
         }
-        if log.paths.keys().next().is_some_and(|first| *first > oldest.max(1)) {
+        if log.paths.keys().next().is_none_or(|first| *first > oldest.max(1)) {
             log.lose_frames();
         }
         let mut previous = None;
         for (&sequence, survey) in &surveys {
             let next = surveys.get(&(sequence + 1)).and_then(|next| next.follows);
             if !log.scan(sequence, survey.nonce, (&mut previous, next), durable)? {
+                // No crash shortens or removes a segment, so this end is not known to be the tail.
+                let after = surveys.range(sequence + 1..).next();
+                let may_continue = after.is_some_and(|(after, it)| *after != sequence + 1 || !it.is_whole);
+                if !log.is_closed && (may_continue || !survey.is_whole) {
+                    log.lose_frames();
+                }
                 break;
             }
         }
@@ -107,6 +121,9 @@ impl SalvagedLog {
             let is_next = frame.as_ref().is_some_and(|frame| previous.is_none_or(|it| it == frame.previous));
             let is_intact = is_next && frame.as_ref().is_some_and(|frame| frame.records(&bytes).is_some());
             if !is_intact && !is_acknowledged {
+                let block = bytes.get(offset..offset + BLOCK);
+                self.is_closed &=
+                    block.is_some_and(|block| FrameHeader::claimed_nonce(block, sequence) != Some(nonce));
                 return Ok(false);
             } else if !is_intact {
                 self.damaged_files.insert(path.clone());
@@ -121,12 +138,14 @@ impl SalvagedLog {
                 break;
             };
             self.take_frame(&frame, &mut bytes);
+            self.is_closed = frame.flags & CLOSED != 0;
             (*previous, offset) = (Some(frame.checksum), frame.end() as usize);
         }
         Ok(true)
     }
 
-    fn lose_frames(&mut self) {
+    /// Notes that frames of unknown groups are missing here.
+    pub(crate) fn lose_frames(&mut self) {
         self.lacks_frames = true;
         self.groups.values_mut().for_each(|group| group.may_lack_end = true);
     }

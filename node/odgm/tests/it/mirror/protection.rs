@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use odgm_harness::{Node, collection, eventually};
+use odgm_harness::{Node, collection, eventually, program};
 use serde_json::{Value, json};
 
 use super::{Site, await_equal, contents, create, numbered, write};
+use crate::salvage;
 
 fn replace_directory(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
@@ -129,4 +130,46 @@ fn a_target_that_a_restart_would_empty_is_refused() {
         Node::start_with(None, &["collections=[{name: default, replication: none, storage: memory}]"]);
     let refused = Site::new(source.endpoint(), target.endpoint()).refused(&["default"]);
     assert!(refused.contains("kept only in memory"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_a_mirror_nor_a_sync_takes_the_keys_that_a_salvage_lost_for_deletes() {
+    let (mut robot, cloud) = (Node::start(), Node::start());
+    let (source, target) = (robot.client().await, cloud.client().await);
+    let site = Site::new(robot.endpoint(), cloud.endpoint());
+    let sync = || {
+        let mut command = Command::new(program());
+        command.args([
+            "sync",
+            "twins",
+            "--with",
+            "cloud",
+            "--objects",
+            "part",
+            "--once",
+            "--connect",
+            &site.source,
+        ]);
+        let output = command.env("ODGM_CONTEXTS", site.dir.path().join("contexts.yaml")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let written = [("logs", salvage::objects(0..100, 1)), ("twins", salvage::objects(0..100, 2))];
+    for (name, objects) in &written {
+        create(&source, name, "{partitions: 1}").await;
+        salvage::write(&source, name, objects).await;
+        salvage::settle(&robot, name);
+    }
+    site.once(&["logs"]);
+    sync();
+    robot.terminate();
+    written.iter().for_each(|(_, objects)| salvage::overwrite(&robot, &objects["part050"]));
+    assert_eq!(salvage::repair(&robot)["lost"].as_array().unwrap().len(), 2);
+    robot.restart();
+
+    assert!(site.refused(&["logs"]).contains("lost writes"));
+    sync();
+    for (name, objects) in &written {
+        assert!(salvage::read(&target, name).await.unwrap() == *objects, "{name}");
+    }
+    assert!(salvage::read(&source, "twins").await.unwrap() == written[1].1, "the sync returns the lost keys");
 }

@@ -2,8 +2,8 @@
 //!
 //! Cause: fjall's iterators end at the first bad block, and one bad index block or version file makes a table or a
 //! database unreadable. A table starts with its data blocks, each with its own checksums (lsm-tree,
-//! `table/writer/mod.rs`), so they can be read without anything else. A version file starts with the list of its
-//! tables (`encode_into` in `version/mod.rs`).
+//! `table/writer/mod.rs`), so they can be read without anything else. In a version file, the list of its
+//! tables follows a few short fields (`encode_into` in `version/mod.rs`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use lsm_tree::{Cache, Checksum, Table};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{journal, tables};
-use crate::Result;
 use crate::data::fjall::dirs::names;
 use crate::disk::lenient::{read_file, read_range};
 use crate::repair::one_bit;
+use crate::{Error, Result};
 
 const MAGIC: &[u8] = b"LSM\x03";
 const HEADER_BYTES: usize = Header::serialized_len();
@@ -71,7 +71,9 @@ fn version(tree: &Path, pointer: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-fn listed(tree: &Path, mut version: &[u8]) -> Option<Vec<Vec<TableFile>>> {
+fn listed(tree: &Path, version: &[u8]) -> Option<Vec<Vec<TableFile>>> {
+    // The format and the version of the crate, then the type of the tree (0), its levels and its hash.
+    let mut version = version.get(version.iter().position(|byte| *byte == 0)? + 3..)?;
     let mut runs = Vec::new();
     for _level in 0..version.try_get_u8().ok()? {
         for _run in 0..version.try_get_u8().ok()? {
@@ -168,6 +170,16 @@ impl TableFile {
         Some(block.iter().map(|item| row(item.materialize(block.as_slice()))).collect())
     }
 
+    /// Fails unless the file can be opened or is missing, so that a passing error is not taken for damage.
+    pub(crate) fn check_access(&self) -> Result<()> {
+        match std::fs::File::open(&self.path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(Error::io("open", &self.path, error))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Opens the filter and the index of the table, if they are intact.
     pub(crate) fn index(&self) -> Option<TableIndex> {
         let cache = Arc::new(Cache::with_capacity_bytes(1 << 20));
@@ -204,5 +216,27 @@ impl TableIndex {
     /// Returns the number of data blocks.
     pub(crate) fn blocks(&self) -> u64 {
         self.0.metadata.data_block_count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn the_version_names_the_tables_of_a_tree_whatever_its_directory_holds() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        for key in ["a", "a"] {
+            fixture::put(&trees, key);
+            trees.flush_memtables().unwrap();
+        }
+        let tables = dir.path().join("keyspaces/1/tables");
+        let mut files: Vec<_> = names(&tables).unwrap().into_iter().map(|name| tables.join(name)).collect();
+        std::fs::rename(&files[0], tables.join("99")).unwrap();
+        let mut listed: Vec<_> = runs(dir.path(), 1).concat().into_iter().map(|table| table.path).collect();
+        [&mut files, &mut listed].into_iter().for_each(|paths| paths.sort());
+        assert_eq!((listed.len(), listed), (2, files));
     }
 }

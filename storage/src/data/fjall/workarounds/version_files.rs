@@ -31,6 +31,18 @@ pub(crate) fn check_versions(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Verifies that a database with rows in its first `count` trees has all of them. Fjall would create a missing one
+/// again, empty.
+pub(crate) fn check_trees(dir: &Path, count: usize) -> Result<()> {
+    let tables = (1..=count).map(|tree| dir.join(format!("keyspaces/{tree}/tables")));
+    let has_rows =
+        tables.clone().any(|tables| tables.read_dir().is_ok_and(|mut names| names.next().is_some()));
+    match tables.filter(|_| has_rows).find(|tables| !tables.exists()) {
+        Some(path) => Err(Error::Corrupt { path, offset: 0, what: "tree: it is missing".to_owned() }),
+        None => Ok(()),
+    }
+}
+
 /// Repairs corruption that would prevent fjall from opening an otherwise intact database: a single corrupt
 /// byte in a tree's pointer, which can be derived from the version file, or in fjall's format file.
 ///
