@@ -2,9 +2,9 @@
 //! the node belongs to.
 //!
 //! The identity is one small file, replaced by write, fsync, rename and directory fsync. A directory without
-//! this file is a new node. Its checksum is in a second file, because earlier versions reject further fields. The
-//! checksum is absent while the identity changes, and stale after an earlier version has changed it, so it serves only
-//! to correct a flipped bit.
+//! this file is a new node. A second file has a copy with a checksum, because earlier versions reject further fields. The
+//! copy is absent while the identity changes, and stale after an earlier version has changed it, so it replaces only a
+//! file that is evidently damaged.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,10 +19,8 @@ use uuid::Uuid;
 
 /// The name of the identity file in the data directory.
 pub const FILE: &str = "node.json";
-/// The name of the file with its checksum.
-const CHECKSUM: &str = "node.sum";
-/// The largest identity file in which a flipped bit is searched. The search takes quadratic time.
-const CORRECTED_BYTES: usize = 4 << 10;
+/// The name of the file with its checksum and its copy.
+const COPY: &str = "node.copy";
 /// The only format that versions before 0.3 accept.
 const FIRST_FORMAT: u32 = 1;
 
@@ -64,8 +62,8 @@ impl Identity {
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<Self> {
         if let Some(identity) = Self::read(dir)? {
             // A node with a full disk must still start.
-            if let Err(error) = renew_checksum(disk, dir) {
-                tracing::warn!(%error, "failed to write the checksum of {FILE}");
+            if let Err(error) = renew_copy(disk, dir) {
+                tracing::warn!(%error, "failed to write the copy of {FILE}");
             }
             return Ok(identity);
         }
@@ -117,34 +115,34 @@ impl Identity {
     /// Fails on an I/O error.
     pub(crate) fn save(&self, disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec_pretty(self).context("encoding the identity")?;
-        let saved = disk.remove(&dir.join(CHECKSUM)).and_then(|()| disk.sync_dir(dir));
+        let saved = disk.remove(&dir.join(COPY)).and_then(|()| disk.sync_dir(dir));
         saved
             .and_then(|()| replace_file(disk, dir, FILE, &bytes))
-            .and_then(|()| replace_file(disk, dir, CHECKSUM, checksum(&bytes).as_bytes()))
+            .and_then(|()| replace_file(disk, dir, COPY, &with_checksum(&bytes)))
             .with_context(|| format!("writing {}", dir.join(FILE).display()))
     }
 }
 
-fn checksum(bytes: &[u8]) -> String {
-    format!("{}\n", Uuid::new_v5(&Uuid::NAMESPACE_OID, bytes).simple())
+fn with_checksum(bytes: &[u8]) -> Vec<u8> {
+    [format!("{}\n", Uuid::new_v5(&Uuid::NAMESPACE_OID, bytes).simple()).as_bytes(), bytes].concat()
 }
 
-/// Reads the identity file, and corrects a flipped bit.
+/// Reads the identity file, or its intact copy if the file has a flipped bit or is no JSON.
 fn read_corrected(dir: &Path) -> std::io::Result<Vec<u8>> {
-    let mut bytes = std::fs::read(dir.join(FILE))?;
-    if let Ok(sum) = std::fs::read_to_string(dir.join(CHECKSUM))
-        && checksum(&bytes) != sum
-        && bytes.len() <= CORRECTED_BYTES
-    {
-        odgm_storage::repair::one_bit(&mut bytes, |candidate| checksum(candidate) == sum);
-    }
-    Ok(bytes)
+    let (bytes, stored) = (std::fs::read(dir.join(FILE))?, std::fs::read(dir.join(COPY)).unwrap_or_default());
+    let copy = stored.splitn(2, |byte| *byte == b'\n').nth(1).filter(|copy| with_checksum(copy) == stored);
+    let has_flipped_bit = |copy: &[u8]| {
+        copy.len() == bytes.len()
+            && copy.iter().zip(&bytes).map(|(a, b)| (a ^ b).count_ones()).sum::<u32>() == 1
+    };
+    let is_malformed = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err();
+    Ok(copy.filter(|copy| is_malformed || has_flipped_bit(copy)).map(<[u8]>::to_vec).unwrap_or(bytes))
 }
 
 /// Makes both files agree with what [`read_corrected`] returns.
-fn renew_checksum(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+fn renew_copy(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
     let bytes = read_corrected(dir)?;
-    for (name, wanted) in [(FILE, &bytes), (CHECKSUM, &checksum(&bytes).into_bytes())] {
+    for (name, wanted) in [(FILE, &bytes), (COPY, &with_checksum(&bytes))] {
         if std::fs::read(dir.join(name)).ok().as_ref() != Some(wanted) {
             replace_file(disk, dir, name, wanted)?;
         }

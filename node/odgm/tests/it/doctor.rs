@@ -53,6 +53,8 @@ fn doctor_checks_a_stopped_node_migrates_its_log_and_reports_damage_by_exit_code
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
 
     std::fs::write(Path::new(&data).join("node.json"), "{").unwrap();
+    assert_eq!(doctor(&data, &[]).0, Some(0), "the copy replaces it");
+    std::fs::remove_file(Path::new(&data).join("node.copy")).unwrap();
     let (code, report) = doctor(&data, &[]);
     assert_eq!(code, Some(1), "{report}");
     assert_eq!(report["findings"][0]["remedy"], "replace_node", "{report}");

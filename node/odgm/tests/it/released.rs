@@ -24,7 +24,7 @@ const APPLICATION_WRITTEN_UNIX_S: i64 = 1_798_380_000;
 /// The same for the data of version 0.3.0.
 const FORMAT_6_WRITTEN_UNIX_S: i64 = 1_798_728_000;
 /// Longer values are recorded by their hash.
-const SHOWN_BYTES: usize = 100;
+const SHOWN_BYTES: usize = 64;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_a_cleanly_stopped_node_is_preserved() {

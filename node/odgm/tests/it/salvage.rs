@@ -188,7 +188,7 @@ async fn a_backup_of_the_damaged_directory_names_its_loss_and_supersedes_no_comp
     assert!((280..300).contains(&taken["objects"].as_u64().unwrap()), "{taken}");
     assert_eq!((&taken["deleted"], &taken["protected"][0]["file"]), (&json!([]), &complete));
 
-    assert!(node.refused(&["recover", "--data", &data, "--yes"]).contains("--accept-loss c"));
+    assert!(stderr(&node.run(&["recover", "--data", &data, "--yes"])).contains("--accept-loss c"));
     node.done(&["recover", "--data", &data, "--yes", "--accept-loss", "c"]);
     node.restart();
     let client = node.client().await;

@@ -146,8 +146,10 @@ impl Collection {
     }
 
     fn may_be_lost(&self) -> &'static str {
-        if self.is_incomplete() {
+        if self.partitions.iter().any(|holding| holding.replica.is_none()) {
             "whole partitions"
+        } else if self.is_incomplete() {
+            "parts of partitions"
         } else if self.record.shards.iter().any(|shard| shard.replicas.len() > 1) {
             "writes that this node had not received"
         } else {

@@ -52,6 +52,11 @@ async fn serves(node: &mut Node, written: &Objects, case: &str) -> bool {
     let (client, mut is_whole) = (node.client().await, true);
     for (name, ..) in COLLECTIONS {
         match read(&client, name).await {
+            // The one exception of the manual: the snapshot is the only copy, and is one compressed stream.
+            Ok(found) if name == "hot" && case.ends_with(".snapshot") && found != *written => {
+                assert!(found.iter().all(|(id, value)| written.get(id) == Some(value)), "{case}");
+                assert!(node.done(&["cluster", "losses"]).contains("hot/0"), "{case}");
+            }
             Ok(found) => {
                 assert!(found == *written, "{case}: {name} has {} objects, or a wrong one", found.len())
             }

@@ -32,10 +32,11 @@ async fn the_check_finds_every_missing_file_and_the_repair_reports_what_it_costs
     copy(&data, &intact);
     let table = |group: &str| find(&data, &[group, "/data/1/keyspaces/1/tables/"]);
     let segment = data.join("log/0000000000000001.log");
-    let cases: [(&str, &dyn Fn()); 8] = [
+    let cases: [(&str, &dyn Fn()); 9] = [
         ("a table of the records", &|| std::fs::remove_file(table("shards/0-")).unwrap()),
         ("a table of raft", &|| std::fs::remove_file(table("shards/1-")).unwrap()),
         ("a table of mst", &|| std::fs::remove_file(table("shards/2-")).unwrap()),
+        ("a format file", &|| std::fs::remove_file(find(&data, &["shards/2-", "/1/version"])).unwrap()),
         ("a tree", &|| remove_above(&table("shards/2-"), 2)),
         ("a replica", &|| remove_above(&table("shards/2-"), 6)),
         ("a segment", &|| std::fs::remove_file(&segment).unwrap()),

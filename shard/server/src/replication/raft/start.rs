@@ -76,7 +76,11 @@ async fn open<R: Runtime>(
     // With in-memory snapshots, a refill leaves only the data.
     let is_refilled =
         state.snapshots.current().is_none() && state.applied() > log.committed().max(log.state().last);
-    if is_refilled || state.applied().map(|at| at.index) > log.state().last.map(|at| at.index) {
+    // The newest snapshot was damaged, and openraft needs one from which the log continues.
+    let (stored, purged) = (state.snapshots.restorable().get(), log.state().purged);
+    let is_outdated = stored.is_some() && stored < purged && state.applied() >= purged;
+    if is_refilled || is_outdated || state.applied().map(|at| at.index) > log.state().last.map(|at| at.index)
+    {
         // A killed process may lose the tail of its log although its data already includes those entries,
         // because an entry is applied once a majority has it. The log continues after those entries, so they
         // must be durable.

@@ -31,9 +31,21 @@ pub(crate) fn check_versions(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Verifies that a database with rows in its first `count` trees has all of them. Fjall would create a missing one
-/// again, empty.
+/// Verifies that a database with trees has its format file, and with rows in its first `count` trees has all of them.
+/// Fjall would create what is missing again, empty.
 pub(crate) fn check_trees(dir: &Path, count: usize) -> Result<()> {
+    let format = dir.join("version");
+    let is_named = match std::fs::read(&format) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+        // Fjall reports the format of another version.
+        read => read
+            .map_err(|error| Error::io("read", &format, error))?
+            .split_last()
+            .is_some_and(|(_, magic)| *magic == FORMAT[..3]),
+    };
+    if !is_named && dir.join("keyspaces/1").exists() {
+        return Err(Error::Corrupt { path: format, offset: 0, what: "format of the database".to_owned() });
+    }
     let tables = (1..=count).map(|tree| dir.join(format!("keyspaces/{tree}/tables")));
     let has_rows =
         tables.clone().any(|tables| tables.read_dir().is_ok_and(|mut names| names.next().is_some()));
