@@ -19,7 +19,7 @@ from nodes import PROGRAM, release_ports
 
 from . import host, schedule
 from .checks import Violation, require
-from .disk import MKFS, compile_server, new_disk
+from .disk import MKFS, UnmountableError, compile_server, new_disk
 from .machines import Machine, cut_power
 from .trial import Coverage, Trial
 
@@ -54,7 +54,7 @@ class Run:
 
     def complete(self) -> None:
         total, per_disk = self._arguments.cuts, self._arguments.cuts_per_disk
-        for done in range(0, total, per_disk):
+        while (done := self._coverage.cuts.total()) < total:
             self._run_trial(range(done + 1, min(done + per_disk, total) + 1))
         for name, count in self._coverage.transactions.items():
             require(count, f"collection {name} acknowledged no write, so nothing was tested")
@@ -77,6 +77,9 @@ class Run:
                     print(f"{time.monotonic() - self._started:6.1f} s  cut {number}: {cut}", flush=True)
                     trial.power_on(cut)
                 trial.finish()
+            except UnmountableError as error:
+                # No node has run since the cut. A machine that can mount nothing fails at the next disk.
+                print(f"continuing on new disks: {error}", flush=True)
             except (Violation, odgm.Error):
                 # The disks exist only in memory.
                 cut_power(machines)

@@ -21,6 +21,10 @@ MKFS = {
 }
 
 
+class UnmountableError(HostError):
+    """The file system did not recover from a cut. XFS may not if a block is torn while it replays its own log."""
+
+
 @dataclass(frozen=True)
 class Survival:
     """Each aligned piece of `unit_bytes` in the write cache reaches the disk with a probability of `percent`."""
@@ -78,7 +82,10 @@ class Disk:
         run("umount", self.mount_point)
         run("blockdev", "--flushbufs", self._device)
         self._server.command(f"restore {survival.unit_bytes} {survival.percent} {survival.seed}")
-        run("mount", self._device, self.mount_point)
+        try:
+            run("mount", self._device, self.mount_point)
+        except HostError as error:
+            raise UnmountableError(error) from error
 
     def unmount(self) -> None:
         """Unmounts the file system in any state. No process may use it."""
