@@ -18,7 +18,7 @@ pub mod disk;
 pub mod doctor;
 pub mod error;
 pub mod log;
-pub mod repair;
+mod repair;
 pub mod salvage;
 pub mod snapshot;
 pub mod unwind;

@@ -16,13 +16,12 @@ pub(crate) fn one_byte(bytes: &mut [u8], is_sound: impl Fn(&[u8]) -> bool) -> bo
     false
 }
 
-/// Bytes that one search for a flipped bit may verify: a few seconds.
-const SEARCH_BYTES: u64 = 1 << 35;
+/// The largest input in which a flipped bit is searched. Each candidate costs a checksum, so this takes about a second.
+const SEARCH_BYTES: usize = 32 << 10;
 
-/// Corrects the single bit that makes `bytes` invalid; returns `false` if there is no such bit. Each candidate costs a
-/// checksum, so beyond 64 KiB only the first bytes are tried.
-pub fn one_bit(bytes: &mut [u8], mut is_sound: impl FnMut(&[u8]) -> bool) -> bool {
-    let candidates = (SEARCH_BYTES / bytes.len().max(1) as u64).min(8 * bytes.len() as u64) as usize;
+/// Corrects the single bit that makes `bytes` invalid; returns `false` if there is no such bit, or too many bytes.
+pub(crate) fn one_bit(bytes: &mut [u8], mut is_sound: impl FnMut(&[u8]) -> bool) -> bool {
+    let candidates = if bytes.len() <= SEARCH_BYTES { 8 * bytes.len() } else { 0 };
     (0..candidates).any(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);
         let is_found = is_sound(bytes);

@@ -404,7 +404,7 @@ async fn join_cluster(
     tasks.spawn(shards::follow(context.host.clone()));
     tasks.spawn(repartition::follow(context.admin.repartitions.clone()));
     tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
-    tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(system.clone().keep_flushed()));
+    tasks.spawn(system.clone().keep_flushed(context.member.stop.clone()));
     tasks.spawn(leader_balance::follow(context.member.clone()));
     tasks.spawn(background::follow(context.host.consistency.clone()));
     tasks.spawn(background::expire_reports(context.host.consistency.clone()));

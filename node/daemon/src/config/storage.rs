@@ -170,11 +170,11 @@ pub enum RetainStrategy {
 pub struct DataOptions {
     /// Data store backend. Default `fjall`.
     pub backend: DataBackend,
-    /// When a write is durable, for collections without a log. Default `always`.
+    /// When a write is durable, for collections without Raft. Default `always`.
     pub sync: DataSync,
     /// Block cache shared by all shards of the node, at least 1 MiB. Default 64 MiB.
     pub cache_bytes: Size,
-    /// Total memtable size for all shards of the node: at least 8 MiB, and at least 64 KiB per running
+    /// Total write buffer size for all shards of the node: at least 8 MiB, and at least 64 KiB per running
     /// replica. A replica does not start if the buffer has no capacity left. Default 256 MiB.
     pub write_buffer_bytes: Size,
     /// Maximum size of one shard with the `memory` backend, at least 1 MiB. Also sets the default quota of a
@@ -194,7 +194,7 @@ impl Default for DataOptions {
     }
 }
 
-/// When a write to a collection without a log is durable.
+/// When a write to a collection without Raft is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataSync {

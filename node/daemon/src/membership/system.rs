@@ -14,6 +14,7 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::state::{Command, Operation, Outcome};
 use odgm_storage::data::ApplicationDataStorage;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::disk::stores::Stores;
@@ -87,17 +88,15 @@ impl SystemShard {
     }
 
     /// Writes the records of a single node to its tables after each change. Every replica depends on them, so the loss of
-    /// one file must not cost them. Never completes.
-    pub(crate) async fn keep_flushed(self: Arc<Self>) {
+    /// one file must not cost them. A flush is not interrupted, because it holds the files open.
+    pub(crate) async fn keep_flushed(self: Arc<Self>, stop: CancellationToken) {
         let mut map = self.map();
-        loop {
-            tokio::time::sleep(FLUSH_DELAY).await;
+        while stop.run_until_cancelled(tokio::time::sleep(FLUSH_DELAY)).await.is_some() {
             let (is_alone, data) = (map.borrow_and_update().nodes.len() == 1, self.data.clone());
             if is_alone && let Ok(Err(error)) = tokio::task::spawn_blocking(move || data.flush()).await {
                 tracing::debug!(%error, "failed to flush the cluster records");
             }
-            // The sender is a field of `self`.
-            let _ = map.changed().await;
+            stop.run_until_cancelled(map.changed()).await;
         }
     }
 

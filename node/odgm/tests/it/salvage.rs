@@ -57,7 +57,7 @@ fn copy(from: &Path, to: &Path) {
 /// Overwrites a part of a value wherever a stopped node has stored it, which no checksum can correct.
 pub(crate) fn overwrite(node: &Node, value: &str) {
     let (part, mut found) = (&value.as_bytes()[400..432], 0);
-    for file in files(node.data_dir()) {
+    for file in files(node.data_dir()).into_iter().filter(|file| !file.ends_with("ballast")) {
         // A snapshot is compressed, and would make up for the damage.
         if file.extension().is_some_and(|kind| kind == "snapshot") {
             std::fs::remove_file(file).unwrap();

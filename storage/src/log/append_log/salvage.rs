@@ -151,33 +151,41 @@ impl SalvagedLog {
     }
 
     fn take_frame(&mut self, frame: &FrameHeader, segment: &mut [u8]) {
-        let body = &mut segment[frame.body_offset()..][..frame.body_bytes as usize];
         let slot = |record: &[u8]| frame.slots.get(record::slot_of(record)?).copied();
         let length = |record: &[u8]| Some(record::verified(record, slot(record)?.tie())?.1);
-        let mut at = 0;
-        while at < body.len() {
-            let intact = length(&body[at..]);
-            let next = || (at + RECORD_HEADER..body.len()).find(|next| length(&body[*next..]).is_some());
-            let end = intact.map_or_else(|| next().unwrap_or(body.len()), |length| at + length);
-            let bytes = &mut body[at..end];
-            let is_corrected = intact.is_none() && one_bit(bytes, |bytes| length(bytes) == Some(bytes.len()));
+        let (mut at, body_end, mut records) =
+            (frame.body_offset(), frame.body_offset() + frame.body_bytes as usize, Vec::new());
+        while at < body_end {
+            let intact = length(&segment[at..body_end]);
+            let next =
+                || (at + RECORD_HEADER..body_end).find(|next| length(&segment[*next..body_end]).is_some());
+            let end = intact.map_or_else(|| next().unwrap_or(body_end), |length| at + length);
+            records.push((std::mem::replace(&mut at, end)..end, intact.is_some()));
+        }
+        // A record has only half of its checksum, too little for so many candidates. The frame confirms a correction.
+        let mut damaged = records.iter().filter(|(_, is_intact)| !is_intact).map(|(range, _)| range.clone());
+        let is_corrected = damaged.next().filter(|_| damaged.next().is_none()).is_some_and(|range| {
+            one_bit(&mut segment[range], |bytes| length(bytes) == Some(bytes.len()))
+                && frame.records(segment).is_some()
+        });
+        for (range, is_intact) in records {
+            let (at, bytes) = (range.start, &segment[range]);
             let has_length = bytes.len() >= RECORD_HEADER
                 && bytes[..4] == ((bytes.len() - RECORD_HEADER) as u32).to_le_bytes();
             let parsed =
                 slot(bytes).filter(|_| has_length).and_then(|slot| Some((slot, Record::decode(bytes).ok()?)));
             let is_taken = parsed.is_some_and(|(slot, record)| {
-                let offset = (frame.body_offset() + at + RECORD_HEADER) as u64;
-                let payload = match intact {
-                    Some(_) => Payload::At(LogOffset { offset, ..frame.place }, record.payload.len()),
-                    None if is_corrected => Payload::Corrected(Bytes::copy_from_slice(record.payload)),
-                    None => Payload::Damaged(Bytes::copy_from_slice(record.payload)),
+                let offset = (at + RECORD_HEADER) as u64;
+                let payload = match is_intact {
+                    true => Payload::At(LogOffset { offset, ..frame.place }, record.payload.len()),
+                    false if is_corrected => Payload::Corrected(Bytes::copy_from_slice(record.payload)),
+                    false => Payload::Damaged(Bytes::copy_from_slice(record.payload)),
                 };
                 self.group(slot.group).take(slot.term, &record, payload)
             });
             if !is_taken {
                 frame.groups().into_iter().for_each(|group| self.group(group).may_lack_end = true);
             }
-            at = end;
         }
     }
 

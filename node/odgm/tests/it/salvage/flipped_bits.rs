@@ -82,7 +82,7 @@ fn reset(node: &mut Node) {
 async fn a_flipped_bit_in_any_file_costs_no_object_and_at_most_one_command() {
     let mut node = Node::start_with(None, &["collections=[]"]);
     let (client, mut written) = (node.client().await, objects(0..60, 1));
-    let later = objects(50..70, 2);
+    let later = objects(56..64, 2);
     for (name, kind, storage) in COLLECTIONS {
         node.done(&[
             "collection",

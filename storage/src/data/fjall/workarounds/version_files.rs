@@ -46,10 +46,11 @@ pub(crate) fn check_trees(dir: &Path, count: usize) -> Result<()> {
     if !is_named && dir.join("keyspaces/1").exists() {
         return Err(Error::Corrupt { path: format, offset: 0, what: "format of the database".to_owned() });
     }
-    let tables = (1..=count).map(|tree| dir.join(format!("keyspaces/{tree}/tables")));
-    let has_rows =
-        tables.clone().any(|tables| tables.read_dir().is_ok_and(|mut names| names.next().is_some()));
-    match tables.filter(|_| has_rows).find(|tables| !tables.exists()) {
+    let trees = (1..=count).map(|tree| dir.join(format!("keyspaces/{tree}")));
+    let has_rows = trees
+        .clone()
+        .any(|tree| tree.join("tables").read_dir().is_ok_and(|mut names| names.next().is_some()));
+    match trees.filter(|_| has_rows).find(|tree| !tree.join("current").exists()) {
         Some(path) => Err(Error::Corrupt { path, offset: 0, what: "tree: it is missing".to_owned() }),
         None => Ok(()),
     }
