@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the C++ client: installs it, builds its tests and the blocks of docs/cpp.md against that copy, runs clang-tidy,
+# Checks the C++ client: installs it, builds its tests and the blocks of docs/build/cpp.md against that copy, runs clang-tidy,
 # and tests with the address and the thread sanitizer. Needs g++, make, micromamba, and a python with pytest and
 # eclipse-zenoh on the PATH, as in .ci/run.
 set -euo pipefail
@@ -29,7 +29,7 @@ cmake --install "$work/package" --prefix "$work/installed" >/dev/null
 # The first block of the page becomes a function that connects to the test's node. The others form one function body.
 cp node/cpp/.clang-tidy node/cpp/tests/{CMakeLists.txt,driver.cpp} "$work"
 awk -v work="$work" '/^```$/ {file = ""} file {print >file}
-    /^```cpp$/ {file = work (blocks++ ? "/manual.inc" : "/example.inc")}' docs/cpp.md
+    /^```cpp$/ {file = work (blocks++ ? "/manual.inc" : "/example.inc")}' docs/build/cpp.md
 sed -i 's/^int main()/inline void example(const std::string\& endpoint)/; s/"localhost:7447"/endpoint/' "$work/example.inc"
 cmake -S "$work" -B "$work/build" >/dev/null
 cmake --build "$work/build" --parallel 2

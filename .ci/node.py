@@ -52,7 +52,7 @@ def one_node(directory):
     node = subprocess.Popen([PROGRAM, "start"], cwd=directory, stderr=log, stdout=log)
     try:
         until("the node is ready", lambda: node.poll() is not None or answers("http://127.0.0.1:8090/readyz"))
-        for script in blocks("python") + blocks("python", "docs/first-steps.md"):
+        for script in blocks("python") + blocks("python", "docs/build/zenoh.md"):
             run(sys.executable, "-c", script, directory=directory)
         printed = run(sys.executable, ROOT / "examples/python/client.py", directory=directory)
         for line in ("put alice, version 2", "put alice on an old revision: CONFLICT", "get alice: hello again"):

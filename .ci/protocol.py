@@ -1,4 +1,4 @@
-"""docs/protocol.md against a real node: its Python runs as one program, its JSON has the fields of the real answers, and
+"""docs/reference/protocol.md against a real node: its Python runs as one program, its JSON has the fields of the real answers, and
 its tables have every refusal, every parameter and every operation.
 
 protocol.py PROGRAM, run with a Python that has eclipse-zenoh.
@@ -21,7 +21,7 @@ import zenoh
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
-PAGE = ROOT / "docs/protocol.md"
+PAGE = ROOT / "docs/reference/protocol.md"
 ENDPOINT = "tcp/127.0.0.1:7447"  # the page's
 
 # What is asked with a parameter or operation that does not exist: the refusal names those that do.
@@ -147,4 +147,4 @@ with tempfile.TemporaryDirectory() as temporary:
         with zenoh.open(config) as session:
             check_names(text, session)
             check_answers(text, session)
-print("docs/protocol.md: its Python runs, its JSON is that of the answers, its tables are complete")
+print("docs/reference/protocol.md: its Python runs, its JSON is that of the answers, its tables are complete")

@@ -457,7 +457,7 @@ def test_a_user_gets_only_what_the_roles_allow(page: Page, tmp_path: Path) -> No
 
 
 def test_the_console_and_events_work_behind_nginx(page: Page, nodes: list[Node], tmp_path: Path) -> None:
-    [location] = re.findall(r"```nginx\n(.*?)```", (REPOSITORY / "docs/http.md").read_text(), re.DOTALL)
+    [location] = re.findall(r"```nginx\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)
     port, location = free_port(), location.replace("http://127.0.0.1:8090", nodes[0].url)
     buffers = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (tmp_path / "nginx.conf").write_text(
@@ -525,7 +525,7 @@ def test_an_event_source_survives_the_limit(page: Page, tmp_path: Path) -> None:
 def test_the_examples_of_the_manual_succeed(tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.config["http"]["data"] = True
-    script = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/http.md").read_text(), re.DOTALL)[0]
+    script = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)[0]
     with running([node]), odgm.connect(node.endpoint, timeout=DEADLINE) as grid:
         script = script.replace("http://127.0.0.1:8090", node.url)
         printed = subprocess.check_output(["bash", "-ec", script], text=True, env=os.environ | {"no_proxy": "*"})

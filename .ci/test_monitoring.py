@@ -20,7 +20,7 @@ RULES_FILE = REPOSITORY / "helm/monitoring/alerts.yaml"
 RULES = yaml.safe_load(RULES_FILE.read_text())["groups"][0]["rules"]
 DASHBOARD = json.loads((REPOSITORY / "helm/monitoring/dashboard.json").read_text())
 QUERIES = [target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"]]
-MANUAL = (REPOSITORY / "docs/monitoring.md").read_text()
+MANUAL = (REPOSITORY / "docs/operate/monitoring.md").read_text()
 CATALOG_SOURCE = (REPOSITORY / "node/daemon/src/process/telemetry/catalog.rs").read_text()
 CATALOG = set(re.findall(r'"((?:odgm|process)_\w+)"', CATALOG_SOURCE))
 

@@ -126,7 +126,7 @@ def test_a_page_sends_conditions_and_reads_all_headers(page: Page, node: Node) -
     described = json.loads(node.http("/openapi.json"))["components"]["responses"]["Value"]["headers"]
     assert statuses == [304, 200, 412] and {name.lower() for name in described} <= set(names)
 
-    [example] = re.findall(r"```js\n(.*?)```", (REPOSITORY / "docs/http.md").read_text(), re.DOTALL)
+    [example] = re.findall(r"```js\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)
     with page.expect_console_message(lambda line: line.text == '{"battery": 80}'):
         page.evaluate(f"async () => {{ {example.replace('http://127.0.0.1:8090', node.url)} }}")
 

@@ -1,4 +1,4 @@
-"""Cuts the power of real nodes on real file systems, and checks what they recover. See docs/torture.md.
+"""Cuts the power of real nodes on real file systems, and checks what they recover. See docs/internals/torture.md.
 
 In reading order:
 

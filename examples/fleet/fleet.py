@@ -2,7 +2,7 @@
 
 Each robot has its own node, which this program starts, and syncs its state with the site. The robots take orders from
 the site's queue, and share one loading dock. Then one of them goes offline. Needs `odgm` on the PATH or in the variable
-ODGM, and the package of docs/python.md.
+ODGM, and the package of docs/build/python.md.
 """
 
 import contextlib

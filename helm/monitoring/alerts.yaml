@@ -1,4 +1,4 @@
-# Prometheus rules for odgm. docs/monitoring.md explains each alert. They select the jobs whose names contain
+# Prometheus rules for odgm. docs/operate/monitoring.md explains each alert. They select the jobs whose names contain
 # "odgm"; the chart replaces that selector by the job and namespace of its release.
 groups:
   - name: odgm

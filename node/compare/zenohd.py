@@ -3,7 +3,7 @@
 Scenarios, each on fresh processes of this machine, by the same client (eclipse-zenoh for Python): an acknowledged
 write and SIGKILL, a delete and restarts, an attachment, a slow reader of many objects, and two replicas that were cut
 from each other. "original keys" and "failover" compare a storage with a capture, on the same keys. "capture rate"
-compares captured samples with plain puts, and needs no zenohd. See docs/comparisons.md.
+compares captured samples with plain puts, and needs no zenohd. See docs/reference/comparisons.md.
 
     node/compare/build-zenohd.sh /var/tmp/zenohd      # zenohd 1.10.2, its storage manager, RocksDB and files behind it;
                                                       # needs libclang, and says how to use the system's RocksDB

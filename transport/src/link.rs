@@ -4,7 +4,7 @@
 //! the same peer share a frame, so that the heartbeats of all shards travel together. Messages are ordered
 //! per peer and flow and delivered at most once. When a peer's presence ends, messages in flight are lost and
 //! requests to it fail immediately. Frames carry the cluster id and, if a secret is set, a MAC. The layout is
-//! in `docs/formats/wire.md`.
+//! in `docs/internals/formats/wire.md`.
 //!
 //! Links of at least 10 Mbit/s are supported ([`LEAST_RATE`]): large messages are split into parts, different
 //! flows are interleaved, and the data in flight is limited to what a heartbeat can wait for.

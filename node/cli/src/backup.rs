@@ -1,4 +1,4 @@
-//! Backup files: their format (docs/formats/backup.md), and where they are kept. Nothing here knows a
+//! Backup files: their format (docs/internals/formats/backup.md), and where they are kept. Nothing here knows a
 //! cluster.
 
 mod catalog;

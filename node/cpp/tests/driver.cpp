@@ -14,7 +14,7 @@ namespace {
 using odgm::Duration;
 using odgm::Json;
 
-/// The blocks of docs/cpp.md after the first.
+/// The blocks of docs/build/cpp.md after the first.
 void manual(const z_owned_session_t& session) {
 #include "manual.inc"
 }

@@ -98,7 +98,7 @@ def reconnect(proxy: Proxy) -> None:
 
 def refusal(code: str, **fields: str) -> dict[str, object]:
     """Returns a refusal as the manual describes it."""
-    manual = (REPOSITORY / "docs/protocol.md").read_text()
+    manual = (REPOSITORY / "docs/reference/protocol.md").read_text()
     [(applied, retry)] = re.findall(rf"\n\| `{code}` .*\| (no|unknown) \| (true|false) \|", manual)
     return {"code": code, "message": code, "applied": applied, "retry": retry == "true", **fields}
 
@@ -130,7 +130,7 @@ def test_the_refusal_of_another_request_is_dropped(cpp: Driver) -> None:
 def test_the_manual_prints_what_it_says(cpp: Driver, node: Node, grid: odgm.Grid) -> None:
     grid.create_collection("orders", partitions=1, exist_ok=True)
     cpp("connect", zenoh=own_session(node.endpoint), collection="default")
-    expected = re.findall(r"std::cout.*// (.*)", (REPOSITORY / "docs/cpp.md").read_text())
+    expected = re.findall(r"std::cout.*// (.*)", (REPOSITORY / "docs/build/cpp.md").read_text())
     assert expected and cpp("manual", endpoint=node.endpoint.removeprefix("tcp/")).splitlines() == expected
 
 

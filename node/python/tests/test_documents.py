@@ -22,7 +22,7 @@ def output(node: Node, *arguments: str | Path) -> str:
 
 @pytest.mark.parametrize("page", ["python.md", "asyncio.md"])
 def test_the_manual_runs_and_prints_what_its_comments_say(node: Node, page: str) -> None:
-    manual = (REPOSITORY / "docs" / page).read_text()
+    manual = (REPOSITORY / "docs/build" / page).read_text()
     blocks = re.findall(r"^```python\n(.*?)^```$", manual, re.MULTILINE | re.DOTALL)
     assert max(len(block.splitlines()) for block in blocks) <= 10
     if page == "asyncio.md":

@@ -17,7 +17,7 @@ def cases(name: str) -> Any:
 
 def refusal(code: str) -> odgm.Error:
     """Returns a refusal as the manual describes it."""
-    rows = [line.split(" | ") for line in (REPOSITORY / "docs/protocol.md").read_text().splitlines()]
+    rows = [line.split(" | ") for line in (REPOSITORY / "docs/reference/protocol.md").read_text().splitlines()]
     retry = next(row[-2] for row in rows if row[0] == f"| `{code}`" and row[-2] in ("true", "false"))
     return from_refusal({"code": code, "retry": retry == "true"})
 

@@ -259,7 +259,7 @@ impl GridClient {
     }
 
     /// Runs a transaction on objects of one partition. The body and the result are JSON as described in
-    /// docs/protocol.md, Transactions.
+    /// docs/reference/protocol.md, Transactions.
     ///
     /// # Errors
     /// As [`GridClient::put`].

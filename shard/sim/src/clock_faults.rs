@@ -1,6 +1,6 @@
 //! How much earlier than in true time a deadline may pass, given the clock faults of a run so far.
 //!
-//! The bounds are those of docs/guarantees.md, Clock steps.
+//! The bounds are those of docs/concepts/guarantees.md, Clock steps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

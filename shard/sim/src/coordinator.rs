@@ -1,4 +1,4 @@
-//! Simulated clients that use locks, work queues and merges as docs/protocol.md describes them.
+//! Simulated clients that use locks, work queues and merges as docs/reference/protocol.md describes them.
 //!
 //! A claim takes any object of its partition, so a group has either a queue, or locks and documents.
 

@@ -99,7 +99,7 @@ impl Sampler {
             }
             (0..3).for_each(|_| publish());
             SimulatedRuntime::sleep(CALM).await;
-            // A node that restarts and succeeds itself has not received the last samples (docs/known-issues.md).
+            // A node that restarts and succeeds itself has not received the last samples (docs/reference/known-issues.md).
             if killed.is_some() && killed == cluster.serving(1).map(|(node, _)| node) {
                 self.expected.retain(|object, state| before.get(object) == Some(state));
             }

@@ -1,4 +1,4 @@
-//! The file that records which backend each layer of a data directory uses (docs/formats/storage.md).
+//! The file that records which backend each layer of a data directory uses (docs/internals/formats/storage.md).
 //!
 //! A backend cannot read the files of another, so a node opened with the wrong one would start empty next to
 //! its own data. The backends are therefore recorded once, and any others are rejected.

@@ -1,4 +1,4 @@
-//! The small files that mark the state of a replica in its directory (docs/formats/storage.md).
+//! The small files that mark the state of a replica in its directory (docs/internals/formats/storage.md).
 
 use std::path::Path;
 

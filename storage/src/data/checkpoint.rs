@@ -1,7 +1,7 @@
 //! The manifest of a checkpoint: its identity, and the size and checksum of every file. It is written last,
 //! so a directory without a manifest is not a checkpoint.
 //!
-//! The format is text, readable by people and tools (docs/formats/data.md): a line
+//! The format is text, readable by people and tools (docs/internals/formats/data.md): a line
 //! `odgm-checkpoint 2 <xxh3-64 of the rest, 16 hex digits>`, followed by the record as JSON.
 
 use std::io::Read;

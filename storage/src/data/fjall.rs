@@ -14,7 +14,7 @@
 //! The code that relies on undocumented behavior of fjall is in `workarounds`, with the causes.
 //!
 //! A store's directory holds generations, each a fjall database, and a pointer to the active one
-//! (docs/formats/data.md).
+//! (docs/internals/formats/data.md).
 
 mod buffer;
 mod checkpoint;

@@ -1,6 +1,6 @@
 //! The portable format of a shard's data: one ordered stream, identical for every kind of store.
 //!
-//! Layout (docs/formats/data.md): a header; for each keyspace in order, its tag and its rows in ascending key
+//! Layout (docs/internals/formats/data.md): a header; for each keyspace in order, its tag and its rows in ascending key
 //! order; the number of rows; and the xxh3-128 of all preceding bytes. Streams are written and read in
 //! bounded memory. A truncated, corrupt or unordered stream is rejected entirely.
 

@@ -1,7 +1,7 @@
 //! The log of a node in segment files: one stream for all groups, one committer.
 //!
 //! The committer builds a frame from everything queued, writes it, syncs once and invokes the callbacks in
-//! order; the next frame accumulates during the sync. See docs/formats/log.md for the byte layout. After a
+//! order; the next frame accumulates during the sync. See docs/internals/formats/log.md for the byte layout. After a
 //! failed write or sync, no further writes are acknowledged: [`AppendOnlyLogStorage::poisoned`] reports the
 //! failure and the process exits.
 

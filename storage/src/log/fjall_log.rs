@@ -10,7 +10,7 @@
 //!   drain. There are always two workers.
 //! - A read starts at the first existing index, never in the purged range.
 //!
-//! This log is slower than [`super::AppendLog`] and writes more (docs/formats/log.md). It has no reserve, so
+//! This log is slower than [`super::AppendLog`] and writes more (docs/internals/formats/log.md). It has no reserve, so
 //! a full disk poisons it.
 
 mod database;

@@ -48,7 +48,7 @@ enum Class {
 /// A region of a segment: its class, its byte range, and the groups of its frame.
 type Stretch = (Class, std::ops::Range<u64>, Vec<u64>);
 
-/// Splits a segment into regions according to docs/formats/log.md.
+/// Splits a segment into regions according to docs/internals/formats/log.md.
 fn stretches(bytes: &[u8], last: bool) -> Vec<Stretch> {
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());

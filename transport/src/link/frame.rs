@@ -1,4 +1,4 @@
-//! The frame exchanged between two nodes; see `docs/formats/wire.md`.
+//! The frame exchanged between two nodes; see `docs/internals/formats/wire.md`.
 //!
 //! This module does no I/O. Decoding never copies a body and never panics.
 
@@ -76,7 +76,7 @@ pub struct Message {
     /// The message type.
     pub kind: Kind,
     /// The requester's id for a request and its response; 0 for a one-way message. For the other kinds, see
-    /// `docs/formats/wire.md`.
+    /// `docs/internals/formats/wire.md`.
     pub correlation: u64,
     /// The message body.
     pub body: Bytes,

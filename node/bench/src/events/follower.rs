@@ -1,4 +1,4 @@
-//! A subscriber that follows exactly the rule for watchers (docs/protocol.md, Watch and miss nothing): it
+//! A subscriber that follows exactly the rule for watchers (docs/reference/protocol.md, Watch and miss nothing): it
 //! drops duplicates, accepts the next revision, and requests missing revisions with `from=`. Every sample is
 //! checked in the zenoh callback, so a slow subscriber fills its link and not its memory.
 

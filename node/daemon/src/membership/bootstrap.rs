@@ -59,7 +59,7 @@ pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Resul
     match &stores.old_data {
         Some(holder) if enrolment.cluster().is_none() => Err(format!(
             "{} holds data of an earlier cluster; refusing to bootstrap a new cluster: see \"Existing data \
-             prevents bootstrap\" in docs/operations.md",
+             prevents bootstrap\" in docs/operate/operations.md",
             holder.display()
         )),
         _ => Ok(()),

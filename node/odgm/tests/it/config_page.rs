@@ -1,4 +1,4 @@
-//! Checks the tables of `docs/configuration.md`, which are generated from the doc comment of each key.
+//! Checks the tables of `docs/reference/configuration.md`, which are generated from the doc comment of each key.
 //! `ODGM_WRITE_DOCS=1` regenerates them.
 
 use std::collections::BTreeMap;
@@ -159,7 +159,7 @@ fn the_configuration_page_matches_the_doc_comments() {
         tables.push('\n');
     }
     let tables = tables.trim_end().to_owned() + "\n";
-    let page = root.join("docs/configuration.md");
+    let page = root.join("docs/reference/configuration.md");
     let present = std::fs::read_to_string(&page).unwrap();
     let (intro, present_tables) = present.split_at(present.find("## node\n").unwrap());
     if std::env::var_os("ODGM_WRITE_DOCS").is_some() {

@@ -1,4 +1,4 @@
-//! The protocol of docs/protocol.md, as seen by a stock zenoh session, against a dedicated node in a separate
+//! The protocol of docs/reference/protocol.md, as seen by a stock zenoh session, against a dedicated node in a separate
 //! process.
 
 use odgm_harness::Node;

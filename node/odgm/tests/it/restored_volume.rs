@@ -35,7 +35,7 @@ fn put_back(node: &Node, copy: PathBuf) {
     std::fs::rename(copy, node.data_dir()).unwrap();
 }
 
-/// Returns the last ledger that a node has saved. See `docs/formats/volume.md`.
+/// Returns the last ledger that a node has saved. See `docs/internals/formats/volume.md`.
 fn ledger(node: &Node) -> Value {
     let read = |name| {
         let bytes = std::fs::read(node.data_dir().join(name)).ok()?;

@@ -1,4 +1,4 @@
-//! Commands and plain writes, as specified in docs/protocol.md.
+//! Commands and plain writes, as specified in docs/reference/protocol.md.
 
 use std::time::Duration;
 

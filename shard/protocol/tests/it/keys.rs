@@ -1,4 +1,4 @@
-//! Keys, as specified in docs/protocol.md.
+//! Keys, as specified in docs/reference/protocol.md.
 
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::{

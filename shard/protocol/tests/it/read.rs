@@ -1,4 +1,4 @@
-//! Parameters of reads, as specified in docs/protocol.md.
+//! Parameters of reads, as specified in docs/reference/protocol.md.
 
 use std::ops::Bound;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Raft replication: [`RaftShard`] on top of openraft, and the [`RaftRouter`] between replicas.
 //!
 //! This module is the only place that uses openraft. It exposes only this crate's types; data on disk and on
-//! the wire has its own encoding, described in `docs/formats/raft.md`.
+//! the wire has its own encoding, described in `docs/internals/formats/raft.md`.
 
 mod election;
 mod heartbeats;

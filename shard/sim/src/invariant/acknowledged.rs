@@ -20,7 +20,7 @@ impl Invariant for Acknowledged {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Writes"
+        "docs/concepts/guarantees.md, Writes"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

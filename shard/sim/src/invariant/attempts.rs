@@ -36,7 +36,7 @@ impl Invariant for Attempts {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Failed attempts"
+        "docs/reference/protocol.md, Failed attempts"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

@@ -12,7 +12,7 @@ impl Invariant for Barrier {
     }
 
     fn source(&self) -> &'static str {
-        "Raft §6.4; docs/guarantees.md, Reads"
+        "Raft §6.4; docs/concepts/guarantees.md, Reads"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

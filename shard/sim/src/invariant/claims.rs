@@ -23,7 +23,7 @@ impl Invariant for Claims {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Work queues"
+        "docs/reference/protocol.md, Work queues"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

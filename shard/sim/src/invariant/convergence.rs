@@ -19,7 +19,7 @@ impl Invariant for Convergence {
     }
 
     fn source(&self) -> &'static str {
-        "Raft §5.3; docs/guarantees.md, The other kinds"
+        "Raft §5.3; docs/concepts/guarantees.md, The other kinds"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

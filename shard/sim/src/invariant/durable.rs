@@ -12,7 +12,7 @@ impl Invariant for DurableStays {
     }
 
     fn source(&self) -> &'static str {
-        "docs/formats/log.md"
+        "docs/internals/formats/log.md"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

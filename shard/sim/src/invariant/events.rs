@@ -21,7 +21,7 @@ impl Invariant for Events {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Events"
+        "docs/concepts/guarantees.md, Events"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

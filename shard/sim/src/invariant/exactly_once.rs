@@ -21,7 +21,7 @@ impl Invariant for ExactlyOnce {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Request ids"
+        "docs/reference/protocol.md, Request ids"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

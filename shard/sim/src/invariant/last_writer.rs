@@ -33,7 +33,7 @@ impl Invariant for LastWriter {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, The other kinds"
+        "docs/concepts/guarantees.md, The other kinds"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

@@ -23,7 +23,7 @@ impl Invariant for Leases {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Locks"
+        "docs/reference/protocol.md, Locks"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

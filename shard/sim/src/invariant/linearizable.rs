@@ -41,7 +41,7 @@ impl Invariant for Linearizable {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Reads; Herlihy and Wing 1990"
+        "docs/concepts/guarantees.md, Reads; Herlihy and Wing 1990"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

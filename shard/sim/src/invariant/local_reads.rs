@@ -21,7 +21,7 @@ impl Invariant for LocalReads {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Reads"
+        "docs/concepts/guarantees.md, Reads"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

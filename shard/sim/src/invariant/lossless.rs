@@ -15,7 +15,7 @@ impl Invariant for LosslessTransfer {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Transfers of leadership"
+        "docs/concepts/guarantees.md, Transfers of leadership"
     }
 
     fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

@@ -12,7 +12,7 @@ impl Invariant for MajorityServes {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Failures"
+        "docs/concepts/guarantees.md, Failures"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

@@ -12,7 +12,7 @@ impl Invariant for NewestWriteWins {
     }
 
     fn source(&self) -> &'static str {
-        "docs/capture.md, Guarantees"
+        "docs/build/capture.md, Guarantees"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

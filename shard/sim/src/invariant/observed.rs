@@ -21,7 +21,7 @@ impl Invariant for Observed {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Locks and work queues"
+        "docs/concepts/guarantees.md, Locks and work queues"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, _: &Seen) -> Result<(), String> {

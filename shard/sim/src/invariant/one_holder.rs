@@ -24,7 +24,7 @@ impl Invariant for OneHolder {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Locks and work queues"
+        "docs/concepts/guarantees.md, Locks and work queues"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

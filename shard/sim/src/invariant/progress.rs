@@ -13,7 +13,7 @@ impl Invariant for Progress {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Locks and work queues"
+        "docs/concepts/guarantees.md, Locks and work queues"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

@@ -18,7 +18,7 @@ impl Invariant for DurableOnQuorum {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Writes; Raft §5.3"
+        "docs/concepts/guarantees.md, Writes; Raft §5.3"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

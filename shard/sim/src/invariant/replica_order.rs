@@ -27,7 +27,7 @@ impl Invariant for ReplicaOrder {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Kinds of collections"
+        "docs/reference/protocol.md, Kinds of collections"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

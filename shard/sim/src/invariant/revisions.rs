@@ -18,7 +18,7 @@ impl Invariant for Revisions {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Revisions"
+        "docs/reference/protocol.md, Revisions"
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {

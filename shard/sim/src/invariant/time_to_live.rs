@@ -14,7 +14,7 @@ impl Invariant for TimeToLive {
     }
 
     fn source(&self) -> &'static str {
-        "docs/guarantees.md, Time to live"
+        "docs/concepts/guarantees.md, Time to live"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

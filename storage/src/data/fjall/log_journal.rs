@@ -1,4 +1,4 @@
-//! The journal of a store in the node's log: one entry for each batch (docs/formats/data.md).
+//! The journal of a store in the node's log: one entry for each batch (docs/internals/formats/data.md).
 //!
 //! A flush stores the index of the last batch with its rows, and then purges the log up to it. An open repeats the
 //! later entries.

@@ -1,4 +1,4 @@
-//! Encoding of segment headers and frames. See docs/formats/log.md for the byte layout.
+//! Encoding of segment headers and frames. See docs/internals/formats/log.md for the byte layout.
 //!
 //! This module does no I/O. All integers are little-endian and all checksums are xxh3.
 

@@ -1,4 +1,4 @@
-//! Encoding of records. See docs/formats/log.md for the byte layout.
+//! Encoding of records. See docs/internals/formats/log.md for the byte layout.
 //!
 //! The group and term are stored in the frame header, in a slot that the record refers to by number, and are
 //! included in the record's checksum. A reader that knows which record to expect can therefore verify it on

@@ -1,4 +1,4 @@
-//! Encoding of the database rows. See docs/formats/log.md for the byte layout.
+//! Encoding of the database rows. See docs/internals/formats/log.md for the byte layout.
 //!
 //! This module does no I/O.
 

@@ -1,4 +1,4 @@
-//! The layout of a snapshot file (docs/formats/snapshot.md): its header and frames.
+//! The layout of a snapshot file (docs/internals/formats/snapshot.md): its header and frames.
 //!
 //! Every structure has its own checksum, so damage is reported with its offset. No length is trusted before
 //! its checksum is verified, and no out-of-bounds length is used to allocate.

@@ -1,4 +1,4 @@
-//! The help text of every metric. `docs/monitoring.md` has the same list.
+//! The help text of every metric. `docs/operate/monitoring.md` has the same list.
 
 /// The names and help texts.
 pub const CATALOG: &[(&str, &str)] = &[

@@ -1,6 +1,6 @@
 //! `odgm-torture`: runs three real nodes under load, injects faults and checks every reply.
 //!
-//! A developer tool that is not part of `odgm`. See `docs/torture.md`.
+//! A developer tool that is not part of `odgm`. See `docs/internals/torture.md`.
 
 mod clock_fault;
 mod damage;

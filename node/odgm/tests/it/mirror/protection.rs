@@ -85,7 +85,7 @@ async fn writes_of_other_clients_stop_the_mirror_also_after_repartitions() {
     assert_eq!(site.once(&["orders", "--as", "copy", "--check"])["equal"], 21);
 }
 
-/// The drill of `docs/mirror.md`.
+/// The drill of `docs/operate/mirror.md`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_promoted_and_fails_back() {
     let (main, spare) = (Node::start(), Node::start());

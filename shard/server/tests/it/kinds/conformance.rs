@@ -1,4 +1,4 @@
-//! The guarantees of each replication kind, as described in docs/guarantees.md.
+//! The guarantees of each replication kind, as described in docs/concepts/guarantees.md.
 
 use std::time::Instant;
 

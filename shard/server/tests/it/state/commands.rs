@@ -1,4 +1,4 @@
-//! The behaviour of each command, as specified in docs/protocol.md.
+//! The behaviour of each command, as specified in docs/reference/protocol.md.
 
 use odgm_shard_server::state::{
     ChangeKind, Check, CheckKind, Condition, Operation, Outcome, Refusal, Step, TxnDone,

@@ -1,4 +1,4 @@
-//! What a sync stores in the local cluster. `docs/formats/sync.md` describes it.
+//! What a sync stores in the local cluster. `docs/internals/formats/sync.md` describes it.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The encoding of votes, memberships and log entries, on disk and on the wire. See `docs/formats/raft.md`.
+//! The encoding of votes, memberships and log entries, on disk and on the wire. See `docs/internals/formats/raft.md`.
 //!
 //! Integers are little-endian and of fixed width. [`Reader`] never reads past its end and never panics.
 

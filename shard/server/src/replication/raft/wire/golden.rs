@@ -1,4 +1,4 @@
-//! Pins the encodings of `docs/formats/raft.md`, and checks that no input makes a decoder panic.
+//! Pins the encodings of `docs/internals/formats/raft.md`, and checks that no input makes a decoder panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The messages between replicas and their wire encoding. See `docs/formats/raft.md`.
+//! The messages between replicas and their wire encoding. See `docs/internals/formats/raft.md`.
 //!
 //! A message consists of a header (kind, group, target replica, sender) and a body. The payload of an entry
 //! is copied into a frame and sliced out of it, never re-encoded.

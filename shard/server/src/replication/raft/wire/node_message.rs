@@ -1,4 +1,4 @@
-//! The encoding of node heartbeats and their replies. See `docs/formats/raft.md`.
+//! The encoding of node heartbeats and their replies. See `docs/internals/formats/raft.md`.
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::GroupId;

@@ -146,7 +146,7 @@ fn run(seed: u64, capture: &Arc<Capture>) -> Result<(), String> {
                 "deliver sample" => _ = model.deliver_sample(),
                 "deliver change" => _ = model.deliver_change(),
                 "command" => {
-                    // A wildcard that arrives after a later command wins (docs/capture.md).
+                    // A wildcard that arrives after a later command wins (docs/build/capture.md).
                     while model.samples.iter().any(|(_, is_wildcard)| *is_wildcard) && model.deliver_sample()
                     {
                     }
