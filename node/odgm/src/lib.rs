@@ -1,6 +1,6 @@
-//! odgm for Rust programs.
+//! odgm, a replicated object store for zenoh networks, for Rust programs.
 //!
-//! A client that retries unanswered requests until the outcome is known:
+//! The client needs a tokio runtime. It retries unanswered requests, and runs each write at most once:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -17,7 +17,33 @@
 //! }
 //! ```
 //!
-//! A node embedded in the program:
+//! # Tasks
+//!
+//! Each link leads to an example.
+//!
+//! | Task | See |
+//! |---|---|
+//! | Connect and log in | [`GridClient::connect`], [`GridClient::connect_as`] |
+//! | Set timeouts or another root | [`GridClient::open`] |
+//! | Create a collection | [`GridClient::admin`] |
+//! | Put, get and delete | [`Collection::put`], [`Collection::get`], [`Collection::delete`] |
+//! | Write only if nothing has changed | [`Change`] |
+//! | Change a JSON field or a counter | [`Collection::merge`], [`Collection::increment`] |
+//! | Change several keys atomically | [`GridClient::txn`] |
+//! | Read or write many keys in batches | [`GridClient`] |
+//! | List and filter | [`Collection::list`], [`Lister`] |
+//! | Query an index | [`Lister::index`] |
+//! | Count and sum | [`Lister::totals`] |
+//! | Watch changes | [`Collection::watch_from_now`], [`Collection::watch_with_values`] |
+//! | Resume a watch after a restart | [`GridClient::watch_from`] |
+//! | Keep a local copy | [`Cache`] |
+//! | Hold a lock, or elect a leader | [`Collection::lock`] |
+//! | Take work from a queue | [`Collection::claim`], [`Collection::failed`] |
+//! | Handle errors | [`ClientError`] |
+//!
+//! # An embedded node
+//!
+//! With the default feature `node`, a program can run a node in its own process:
 //!
 //! ```no_run
 //! # #[cfg(feature = "node")]
@@ -44,9 +70,9 @@ pub use odgm_shard_protocol::object;
 pub use odgm_shard_protocol::protocol::Code;
 pub use odgm_transport::Session;
 pub use odgm_transport::login::Login;
+pub use odgm_transport::options::SessionOptions;
 
-/// The full client API, including what the simple API omits: partitions, transactions, indexes, and watches
-/// that resume automatically.
+/// The full client API, including the types that are not re-exported here, such as those of index queries.
 pub use odgm_shard_client as client;
 
 /// A node embedded in a program.

@@ -14,6 +14,18 @@ impl GridClient {
     /// Sends an administrative request to a `path` such as `nodes/a`, with `op`, further parameters and a
     /// payload. If a change has no `rid` parameter, one is generated and used for all retries.
     ///
+    /// This request creates a collection with an index:
+    ///
+    /// ```no_run
+    /// use serde_json::json;
+    ///
+    /// # async fn example(grid: odgm::GridClient) -> odgm::Result<()> {
+    /// let description = json!({"partitions": 4, "indexes": [{"name": "battery", "path": "/battery"}]});
+    /// grid.admin("collections/robots", Some("create"), &[], Some(description.to_string().into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Fails if the grid refuses the request or does not reply before the deadline.
     pub async fn admin(

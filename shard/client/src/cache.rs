@@ -29,7 +29,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Clones share the copy. The background task ends when the last clone is dropped.
 ///
 /// ```no_run
-/// # async fn example(robots: odgm_shard_client::Collection<'_>) -> odgm_shard_client::Result<()> {
+/// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
 /// let cache = robots.cache("**").await?;
 /// if let Some(robot) = cache.get("r7").filter(|_| cache.is_current()) {
 ///     println!("{}", String::from_utf8_lossy(&robot.value));

@@ -35,11 +35,18 @@ impl Collection<'_> {
     /// oldest first. The claim is renewed in the background; if this program dies, it expires after `ttl`.
     ///
     /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn example(orders: odgm_shard_client::Collection<'_>) -> odgm_shard_client::Result<()> {
-    /// while let Some(order) = orders.claim(Duration::from_secs(30)).wait(Duration::MAX).await? {
-    ///     println!("{}: {:?}", order.id(), order.found().value);
-    ///     order.finish().await?;
+    /// use std::time::Duration;
+    ///
+    /// # async fn deliver(_: &[u8]) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(orders: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let ttl = Duration::from_secs(30);
+    /// while let Some(order) = orders.claim(ttl).max_attempts(3).wait(Duration::MAX).await? {
+    ///     println!("{}, attempt {}", order.id(), order.attempt());
+    ///     let delivered = deliver(&order.found().value).await;
+    ///     match delivered {
+    ///         Ok(()) => order.finish().await?,
+    ///         Err(error) => order.fail(&error.to_string()).await?,
+    ///     }
     /// }
     /// # Ok(())
     /// # }
@@ -56,6 +63,16 @@ impl Collection<'_> {
     }
 
     /// Returns the objects that were set aside after [`PendingClaim::max_attempts`].
+    ///
+    /// ```no_run
+    /// # async fn example(orders: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// for (order, failure) in orders.failed().await? {
+    ///     println!("{order} failed {} times: {}", failure.attempts, failure.reason);
+    ///     orders.put_back(order.as_str()).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Lister::next_page`](super::Lister::next_page).

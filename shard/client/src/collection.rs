@@ -31,6 +31,17 @@ impl GridClient {
     /// connects to all of them, and sends reads and commands straight to the serving node. Close the
     /// [session](GridClient::session) before the program exits.
     ///
+    /// ```no_run
+    /// use odgm::GridClient;
+    ///
+    /// # async fn example() -> odgm::Result<()> {
+    /// let grid = GridClient::connect("a:7447,b:7447,c:7447").await?;
+    /// grid.collection("default")?.put("greeting", "hello").await?;
+    /// grid.session().close()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Fails if no endpoint responds within 5 s.
     pub async fn connect(endpoints: &str) -> Result<Self> {
@@ -38,6 +49,21 @@ impl GridClient {
     }
 
     /// Connects with credentials, for nodes that use access control or TLS.
+    ///
+    /// ```no_run
+    /// use odgm::{GridClient, Login};
+    ///
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let password = std::fs::read_to_string("alice.password")?;
+    /// let login = Login {
+    ///     user: Some(("alice".to_owned(), password.trim().to_owned())),
+    ///     authorities: Some("ca.pem".into()),
+    ///     ..Login::default()
+    /// };
+    /// let grid = GridClient::connect_as("tls/odgm.example:7447", &login).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Fails if no endpoint responds within 5 s, or immediately if a certificate or the login is
@@ -62,18 +88,23 @@ impl GridClient {
     }
 }
 
-/// A client's handle to a collection.
+/// A client's handle to a collection. A key is `object` or `object/entry`.
+/// A write is durable once it returns.
 ///
 /// ```no_run
-/// # use std::time::Duration;
-/// # async fn example() -> odgm_shard_client::Result<()> {
-/// let grid = odgm_shard_client::GridClient::connect("localhost:7447").await?;
+/// use std::time::Duration;
+///
+/// use odgm::GridClient;
+///
+/// # async fn example() -> odgm::Result<()> {
+/// let grid = GridClient::connect("localhost:7447").await?;
 /// let users = grid.collection("users")?;
 /// users.put("alice/email", "alice@example.org").await?;
 /// users.put("alice/session", "4711").ttl(Duration::from_secs(60)).if_absent().await?;
 /// if let Some(email) = users.get("alice/email").await? {
 ///     println!("{} at revision {}", String::from_utf8_lossy(&email.value), email.revision);
 /// }
+/// users.delete("alice").await?; // the object with both entries
 /// # Ok(())
 /// # }
 /// ```
@@ -93,6 +124,16 @@ impl<'a> Collection<'a> {
 
     /// Returns the value of a key, or `None` if the key has no value.
     ///
+    /// ```no_run
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// match robots.get("r7").await? {
+    ///     Some(robot) => println!("{}", String::from_utf8_lossy(&robot.value)),
+    ///     None => println!("r7 is unknown"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`GridClient::find`].
     pub async fn get(&self, key: &str) -> Result<Option<Found>> {
@@ -100,16 +141,45 @@ impl<'a> Collection<'a> {
     }
 
     /// Sets a value when awaited.
+    ///
+    /// The returned [`Change`] takes a condition, a time to live, an encoding and a request id.
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let put = robots.put("r7", r#"{"battery": 80}"#).encoding("application/json").await?;
+    /// println!("stored at revision {}", put.revision);
+    /// robots.put("r7/online", "yes").ttl(Duration::from_secs(30)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn put(&self, key: &str, value: impl Into<Bytes>) -> Change<'a, Put> {
         self.change(key, Put::value(value))
     }
 
     /// Deletes an object with its entries, or a single entry, when awaited. Deleting an absent key succeeds.
+    ///
+    /// ```no_run
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// robots.delete("r7/online").await?; // one entry
+    /// robots.delete("r7").await?; // the value and all entries
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn delete(&self, key: &str) -> Change<'a, Delete> {
         self.change(key, Delete {})
     }
 
     /// Adds to a decimal integer when awaited; the reply contains the new value. An absent value counts as 0.
+    ///
+    /// ```no_run
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let trips = robots.increment("r7/trips", 1).await?;
+    /// println!("trip number {}", String::from_utf8_lossy(&trips.value));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn increment(&self, key: &str, by: i64) -> Change<'a, Increment> {
         self.change(key, Increment { by })
     }
@@ -121,12 +191,37 @@ impl<'a> Collection<'a> {
     }
 
     /// Applies a JSON merge patch (RFC 7396) when awaited, atomically. An absent value is created.
+    ///
+    /// A `null` removes a field. Fields that the patch does not name keep their values.
+    ///
+    /// ```no_run
+    /// use serde_json::json;
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// robots.merge("r7", json!({"battery": 12, "error": null}).to_string()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn merge(&self, key: &str, patch: impl Into<Bytes>) -> Change<'a, Merge> {
         self.change(key, Merge { patch: patch.into(), ttl: None })
     }
 
     /// Lists the objects and entries that match a zenoh pattern such as `**` or `alice/*`, with their values,
     /// page by page.
+    ///
+    /// The returned [`Lister`] also filters, uses indexes and computes totals.
+    ///
+    /// ```no_run
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let mut list = robots.list("*");
+    /// while let Some(page) = list.next_page().await? {
+    ///     for robot in page.objects {
+    ///         println!("{}: {}", robot.key, String::from_utf8_lossy(&robot.found.value));
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn list(&self, pattern: &str) -> Lister<'a> {
         self.client.list(Selected {
             collection: self.name.clone(),
@@ -139,7 +234,9 @@ impl<'a> Collection<'a> {
         })
     }
 
-    /// Watches future changes of the keys that match a pattern.
+    /// Watches future changes of the keys that match a pattern. This is a plain subscription, which misses
+    /// the changes during a lost connection. Most programs need [`Collection::watch_from_now`] or
+    /// [`Collection::watch_with_values`] instead.
     ///
     /// # Errors
     /// As [`GridClient::watch`].
@@ -153,6 +250,31 @@ impl<'a> Collection<'a> {
 }
 
 /// A change that is sent when it is awaited.
+///
+/// # Conditions
+///
+/// A change accepts one condition. To update a key without overwriting the change of another client, read it,
+/// write it with the revision that you read, and start again after `CONFLICT`:
+///
+/// ```no_run
+/// use odgm::Code;
+///
+/// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+/// loop {
+///     let Some(status) = robots.get("r7/status").await? else { break };
+///     if status.value != "idle" {
+///         break;
+///     }
+///     match robots.put("r7/status", "reserved").if_revision(status.revision).await {
+///         Ok(_) => println!("r7 is ours"),
+///         Err(error) if error.code() == Some(Code::Conflict) => continue,
+///         Err(error) => return Err(error),
+///     }
+///     break;
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "a change does nothing unless awaited"]
 pub struct Change<'a, W> {
     collection: Collection<'a>,

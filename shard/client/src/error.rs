@@ -6,6 +6,27 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
 /// An error from a client operation.
+///
+/// The client has already retried the request. After [`ClientError::Refused`] nothing was changed, and
+/// [`ClientError::code`] says why. After [`ClientError::Unknown`] a change may have been applied.
+///
+/// ```no_run
+/// use odgm::{ClientError, Code};
+///
+/// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+/// let register = || robots.put("r7", "new").if_absent();
+/// match register().await {
+///     Ok(put) => println!("registered at revision {}", put.revision),
+///     Err(error) if error.code() == Some(Code::Exists) => println!("the name is taken"),
+///     Err(ClientError::Unknown { rid: Some(rid), .. }) => {
+///         // Within 45 s of the first attempt, the same request id runs the change at most once.
+///         register().rid(rid).await?;
+///     }
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -70,7 +91,7 @@ fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&st
     }
     if let Some(rid) = rid {
         text.push_str(&format!(
-            "; the outcome is unknown: retry with rid {rid} within a minute of the first attempt \
+            "; the outcome is unknown: retry with rid {rid} within 45 s of the first attempt \
              (limits.rid_window); after that, read the key before retrying"
         ));
     }

@@ -29,6 +29,30 @@ const RID_WINDOW_MS: u64 = 60_000;
 type Known = HashMap<CollectionName, (Instant, Arc<CollectionMeta>)>;
 
 /// A client over one session. Calls run concurrently. A clone is cheap, and shares the session and the cached metadata.
+///
+/// Create one with [`GridClient::connect`], and use its [collections](GridClient::collection).
+///
+/// # Batches
+///
+/// The client gathers concurrent requests for one node into batches, so there is no separate method for many
+/// keys. Start the requests together instead of awaiting each in turn. They remain independent: if one fails,
+/// any of the others may have been applied.
+///
+/// ```no_run
+/// use tokio::task::JoinSet;
+///
+/// # async fn example(grid: odgm::GridClient) -> odgm::Result<()> {
+/// let tags = grid.collection("default")?;
+/// let mut writes = JoinSet::new();
+/// for number in 0..100 {
+///     writes.spawn(tags.put(&format!("tag{number}"), "seen").into_future());
+/// }
+/// for written in writes.join_all().await {
+///     written?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct GridClient {
     pub(super) session: Arc<dyn Session>,
@@ -56,6 +80,20 @@ pub struct GridClient {
 
 impl GridClient {
     /// Like [`GridClient::connect`], with all options. `session` must be in client mode.
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use odgm::{ClientOptions, GridClient, SessionOptions};
+    ///
+    /// # async fn example() -> odgm::Result<()> {
+    /// let session = SessionOptions::client(vec!["tcp/a:7447".to_owned(), "tcp/b:7447".to_owned()]);
+    /// // For nodes with `cluster.root: site1`.
+    /// let options = ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::under("site1")? };
+    /// let grid = GridClient::open(&session, options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`ZenohSession::open`].

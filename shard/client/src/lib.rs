@@ -1,5 +1,8 @@
-//! A client for the grid. It does nothing that a plain zenoh client could not, but saves its user from
+//! The Rust client of odgm. It does nothing that a plain zenoh client could not, but saves its user from
 //! implementing the protocol's retry rules.
+//!
+//! Programs use it through the crate `odgm`, which re-exports it as `odgm::client` and lists the common tasks
+//! on its front page. Start with [`GridClient::connect`] and [`Collection`].
 //!
 //! Every change is an acknowledged command with a request id. A request that gets no reply, or a reply that
 //! means "not now" or "unknown", is retried with the same id until the deadline. Its outcome is then

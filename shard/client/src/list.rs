@@ -15,15 +15,18 @@ use super::{ClientError, GridClient, Result};
 
 /// A list in progress. Call its builder methods before the first page is fetched.
 ///
+/// The nodes evaluate [filters](Lister::filter), [indexes](Lister::index) and [totals](Lister::totals), so
+/// only the results are transferred.
+///
 /// ```no_run
-/// # use odgm_shard_client::{Collection, Operator, Result};
-/// # async fn example(robots: Collection<'_>) -> Result<()> {
-/// let mut low = robots.list("*").filter("/battery", Operator::Lt, 20).filter("/status", Operator::Eq, "idle");
+/// use odgm::Operator;
+///
+/// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+/// let idle = robots.list("*").filter("/status", Operator::Eq, "idle");
+/// let mut low = idle.filter("/battery", Operator::Lt, 20);
 /// while let Some(page) = low.next_page().await? {
 ///     page.objects.iter().for_each(|robot| println!("{}", robot.key));
 /// }
-/// let totals = robots.list("*").sum("/load").min("/battery").totals().await?;
-/// println!("{} robots carry {:?}", totals.count, totals.sum);
 /// # Ok(())
 /// # }
 /// ```
@@ -149,6 +152,21 @@ impl Lister<'_> {
     }
 
     /// Keeps only the objects that an index finds, and lists them in index order.
+    ///
+    /// The collection must have the index; [`GridClient::admin`] shows how to create one.
+    ///
+    /// ```no_run
+    /// use odgm::client::Find;
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let below_20 = Find { index: "battery".to_owned(), lt: Some("20".to_owned()), ..Find::default() };
+    /// let mut emptiest_first = robots.list("*").index(below_20);
+    /// while let Some(page) = emptiest_first.next_page().await? {
+    ///     page.objects.iter().for_each(|robot| println!("{}", robot.key));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn index(mut self, find: Find) -> Self {
         self.pages.selected.find = Some(find);
@@ -281,6 +299,17 @@ impl Lister<'_> {
 
     /// Counts and aggregates the whole list on the nodes, without transferring any key. A partition that
     /// takes more than half of the client's deadline is evaluated in several views.
+    ///
+    /// ```no_run
+    /// use odgm::Operator;
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let idle = robots.list("*").filter("/status", Operator::Eq, "idle");
+    /// let totals = idle.sum("/load").min("/battery").totals().await?;
+    /// println!("{} robots carry {:?}; lowest battery: {:?}", totals.count, totals.sum, totals.min);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Lister::next_page`].

@@ -32,10 +32,15 @@ impl Collection<'_> {
     /// Acquires a lock when awaited. Callers get it in the order of their requests. It is renewed in the
     /// background until it is released; if this program dies, it expires after `ttl`.
     ///
+    /// A lock can be lost, for example when the network fails. Stop the work when [`Lock::lost`] completes,
+    /// and pass the [fencing token](Lock::token) to the resource that the lock protects:
+    ///
     /// ```no_run
+    /// use std::time::Duration;
+    ///
     /// # async fn dock(_: u64) {}
-    /// # async fn example(locks: odgm_shard_client::Collection<'_>) -> odgm_shard_client::Result<()> {
-    /// let lock = locks.lock("dock1", std::time::Duration::from_secs(10)).holder("robot7").await?;
+    /// # async fn example(locks: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let lock = locks.lock("dock1", Duration::from_secs(10)).holder("robot7").await?;
     /// tokio::select! {
     ///     () = dock(lock.token()) => {}
     ///     () = lock.lost() => println!("another robot may have the dock"),

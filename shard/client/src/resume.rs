@@ -26,7 +26,8 @@ const ERROR_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of requests in flight.
 const REQUESTS: usize = 8;
 
-/// A watch that misses no changes.
+/// A watch that misses no changes. [`Collection::watch_from_now`] and [`Collection::watch_with_values`] open
+/// one, and have examples.
 #[derive(Debug)]
 pub struct Resumed<'a> {
     /// Nothing is borrowed; the parameter remains for programs that name it.
@@ -71,6 +72,24 @@ impl Collection<'_> {
     /// `COMPACTED` once and the watch continues. It needs only the permission `events`. A partition that is
     /// unavailable during this call is watched from its first reply or event.
     ///
+    /// ```no_run
+    /// use odgm::{ClientError, Code};
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let mut watch = robots.watch_from_now("**").await?;
+    /// loop {
+    ///     match watch.next().await {
+    ///         Ok(Some((_, event))) => println!("{} changed, deleted: {}", event.key, event.deleted),
+    ///         Ok(None) => break, // the session is closed
+    ///         Err(ClientError::Unknown { .. }) => println!("waiting for the cluster"),
+    ///         Err(error) if error.code() == Some(Code::Compacted) => println!("changes are missing"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Fails if the pattern is invalid or forbidden, the session fails, or `@meta` does not reply.
     pub async fn watch_from_now(&self, pattern: &str) -> Result<Resumed<'static>> {
@@ -82,6 +101,19 @@ impl Collection<'_> {
     /// If changes are no longer retained, or the collection was repartitioned or created again, the watch lists again and
     /// returns the differences, including a delete for each key that is gone. For this it remembers the name
     /// of every matching key. It needs the permissions `read` and `events`.
+    ///
+    /// ```no_run
+    /// use odgm::Seen;
+    ///
+    /// # async fn example(robots: odgm::Collection<'_>) -> odgm::Result<()> {
+    /// let mut watch = robots.watch_with_values("*").await?;
+    /// while let Some((seen, event)) = watch.next().await? {
+    ///     let kind = if seen == Seen::Listed { "listed" } else { "changed" };
+    ///     println!("{kind} {}: {}", event.key, String::from_utf8_lossy(&event.found.value));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Collection::watch_from_now`].
@@ -95,6 +127,21 @@ impl Collection<'_> {
 impl GridClient {
     /// Like [`Collection::watch_from_now`], but continues in each partition for which `place` returns one of the
     /// [`Resumed::places`] of an earlier watch.
+    ///
+    /// ```no_run
+    /// # async fn example(grid: odgm::GridClient) -> odgm::Result<()> {
+    /// let robots = grid.collection("robots")?;
+    /// let places = robots.watch_from_now("**").await?.places().clone(); // save these across a restart
+    /// robots.put("r7", "written while nobody watches").await?;
+    ///
+    /// let mut watch =
+    ///     grid.watch_from(robots.name(), "**", None, |partition| places.get(&partition).cloned()).await?;
+    /// if let Some((_, event)) = watch.next().await? {
+    ///     println!("{}", event.key);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Collection::watch_from_now`].

@@ -258,8 +258,46 @@ impl GridClient {
         })
     }
 
-    /// Runs a transaction on objects of one partition. The body and the result are JSON as described in
-    /// docs/reference/protocol.md, Transactions.
+    /// Changes several keys of one partition atomically. If all checks in the list `if` of the body hold, the
+    /// steps in `then` run; otherwise those in `else` run. Each list is optional.
+    ///
+    /// A check names an `object`, optionally an `entry`, and one of `revision`, `created_revision`, `value`
+    /// and `absent`. A step is one of the following, each with an `object` and optionally an `entry`:
+    ///
+    /// | Step | Further fields |
+    /// |---|---|
+    /// | `put` | `value`, and optionally `encoding` and `ttl` |
+    /// | `delete` | none |
+    /// | `increment` | optionally `by` |
+    /// | `touch` | `ttl` |
+    /// | `merge` | `patch`, which is JSON, and optionally `ttl` |
+    ///
+    /// A `value` is a string or `{"base64": "..."}`. A branch may change each key only once. In the result,
+    /// `branch` is `then` or `else`, `revision` is the partition's revision afterwards, and `results` has the
+    /// revisions and the version of the object after each step.
+    ///
+    /// The entries of an object always share a partition. Different objects do if the collection has one
+    /// partition, or if it has `partition_by` and their ids are equal up to that character.
+    ///
+    /// ```no_run
+    /// use odgm::object::ObjectId;
+    /// use serde_json::json;
+    ///
+    /// # async fn example(grid: odgm::GridClient) -> Result<(), Box<dyn std::error::Error>> {
+    /// let robots = grid.collection("robots")?;
+    /// let partition = grid.partition(robots.name(), &ObjectId::parse("r7")?).await?;
+    /// let body = json!({
+    ///     "if": [{"object": "r7", "entry": "job", "absent": true}],
+    ///     "then": [
+    ///         {"put": {"object": "r7", "entry": "job", "value": "order-9"}},
+    ///         {"increment": {"object": "r7", "entry": "trips"}},
+    ///     ],
+    /// });
+    /// let done = grid.txn(robots.name(), partition, &body, None).await?;
+    /// println!("assigned: {}", done["branch"] == "then");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`GridClient::put`].
