@@ -47,6 +47,7 @@ use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler, Session,
 };
+use crate::timer::BoxFuture;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result, wire};
 
@@ -123,7 +124,17 @@ impl ZenohSession {
         }
     }
 
-    async fn start(
+    /// A future is compiled in each crate that awaits it. The box keeps zenoh's large ones in this crate.
+    #[inline(never)]
+    fn start<'a>(
+        options: &'a SessionOptions,
+        name: &'a str,
+        gateway: Option<Gateway>,
+    ) -> BoxFuture<'a, Result<Arc<ZenohSession>>> {
+        Box::pin(ZenohSession::assemble(options, name, gateway))
+    }
+
+    async fn assemble(
         options: &SessionOptions,
         name: &str,
         gateway: Option<Gateway>,

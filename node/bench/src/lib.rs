@@ -23,6 +23,7 @@ mod report;
 mod run;
 mod target;
 
+use futures_util::future::LocalBoxFuture;
 use odgm_transport::login::Login;
 
 pub use arguments::{Bench, BenchCompare, BenchCoordination, BenchEvents, BenchKv, BenchStorage, EventsPart};
@@ -35,6 +36,21 @@ pub use report::Results;
 /// # Errors
 /// Fails if the arguments are invalid, or if the nodes can't be started or reached.
 pub async fn run(bench: Bench, root: &str, login: &Login) -> Result<Option<Results>, Error> {
+    run_boxed(bench, root, login).await
+}
+
+/// A future is compiled in each crate that awaits it. The box keeps the measured loops in this crate, which is
+/// optimized more than the command line.
+#[inline(never)]
+fn run_boxed<'a>(
+    bench: Bench,
+    root: &'a str,
+    login: &'a Login,
+) -> LocalBoxFuture<'a, Result<Option<Results>, Error>> {
+    Box::pin(dispatch(bench, root, login))
+}
+
+async fn dispatch(bench: Bench, root: &str, login: &Login) -> Result<Option<Results>, Error> {
     Ok(Some(match bench {
         Bench::Kv(options) => kv::run(root, login, options).await?,
         Bench::Compare(options) => compare::run(root, options).await?,

@@ -18,7 +18,7 @@ pub(super) async fn run(common: &Common, bench: Bench) -> Result<(), Failure> {
     };
     let mut terminate = signal(SignalKind::terminate())?;
     let results = tokio::select! {
-        results = Box::pin(odgm_bench::run(bench, &common.root, &login)) => results.map_err(failure)?,
+        results = odgm_bench::run(bench, &common.root, &login) => results.map_err(failure)?,
         _ = tokio::signal::ctrl_c() => return Err(Failure::Refused("interrupted".to_owned())),
         _ = terminate.recv() => return Err(Failure::Refused("terminated".to_owned())),
     };
