@@ -88,7 +88,8 @@ def test_each_alert_fires_alone_for_its_fault(tmp_path: Path) -> None:
 
 def test_the_manual_has_every_alert_and_metric() -> None:
     assert re.findall(r"^### (Odgm\w+)\n\n\S", MANUAL, re.MULTILINE) == [rule["alert"] for rule in RULES]
-    assert set(re.findall(r"^\| `((?:odgm|process)_\w+)` ", MANUAL, re.MULTILINE)) == CATALOG
+    reference = (REPOSITORY / "docs/reference/metrics.md").read_text()
+    assert set(re.findall(r"^\| `((?:odgm|process)_\w+)` ", reference, re.MULTILINE)) == CATALOG
     crates = "node/cli", "node/daemon", "shard/server"
     sources = [path for crate in crates for path in (REPOSITORY / crate / "src").rglob("*.rs")]
     code = "".join(path.read_text() for path in sources if path.name != "catalog.rs")

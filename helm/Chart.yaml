@@ -1,6 +1,6 @@
 apiVersion: v2
 name: odgm
-description: A Zenoh-native object data grid
+description: A replicated object store for zenoh networks
 type: application
 version: 0.4.0
 appVersion: "0.4.0"

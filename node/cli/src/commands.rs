@@ -9,6 +9,7 @@ mod bench;
 mod captured;
 mod check;
 mod configuration;
+mod demo;
 mod description;
 mod doctor;
 mod export;
@@ -26,6 +27,7 @@ mod progress;
 mod recover;
 mod repartition;
 mod restore;
+mod scratch;
 mod series;
 mod session;
 mod signals;
@@ -113,7 +115,8 @@ fn run(cli: Cli) -> u8 {
 async fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { common, command } = cli;
     match command {
-        Command::Start(start) => return Box::pin(start::run(start)).await,
+        Command::Start(start) => return Box::pin(start::run(start, common.output)).await,
+        Command::Demo => Box::pin(demo::run()).await?,
         Command::Config(Config::Show(layers)) => configuration::show(&layers, common.output)?,
         Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
         Command::Access(Access::Test(test)) => return access::test(&test, common.output),
@@ -200,6 +203,7 @@ async fn ask(connected: &session::Connected, common: &Common, mut command: Comma
         }
         Command::Access(Access::Whoami) => access::whoami(client, common).await,
         Command::Start(_)
+        | Command::Demo
         | Command::Config(_)
         | Command::Access(Access::Test(_))
         | Command::Kubernetes(_)

@@ -14,7 +14,7 @@ pub use odgm_node_daemon::process::crash::FAULT;
 
 /// Success.
 pub const DONE: u8 = 0;
-/// The grid rejected the request, or the target does not exist.
+/// The cluster rejected the request, or the target does not exist.
 pub const REFUSED: u8 = 1;
 /// Invalid command line.
 pub const USAGE: u8 = 2;

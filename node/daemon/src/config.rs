@@ -39,6 +39,7 @@ pub(crate) mod secret;
 mod slips;
 mod storage;
 mod sync;
+mod unusable_ports;
 
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub use document::Document;

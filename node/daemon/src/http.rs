@@ -121,9 +121,19 @@ impl HttpServer {
     }
 
     /// Serves the views, the console and the data of a node.
-    pub async fn start_for(node: &Node, views: Views, mut settings: Settings) -> std::io::Result<Self> {
+    pub async fn start_for(node: &Node, views: Views, settings: Settings) -> std::io::Result<Self> {
+        let listener = connection::bind(&node.parts().0.member.config.http.listen).await?;
+        Self::serve_node(listener, node, views, settings)
+    }
+
+    /// Not async, so that the handlers are compiled in this crate and not in that of the caller.
+    fn serve_node(
+        listener: TcpListener,
+        node: &Node,
+        views: Views,
+        mut settings: Settings,
+    ) -> std::io::Result<Self> {
         let (context, access) = node.parts();
-        let listener = connection::bind(&context.member.config.http.listen).await?;
         if settings.data == DataAccess::ReadOnly && !listener.local_addr()?.ip().is_loopback() {
             settings.data = DataAccess::Off;
         }
@@ -146,6 +156,11 @@ impl HttpServer {
             )
             .layer(middleware::from_fn_with_state(site, browser::guard));
         let (seats, stop) = (Seats::new(limits, node.http_files()), CancellationToken::new());
+        // Probes and the console need few connections, so the default limits matter only to a port that serves data.
+        let http = &context.member.config.http;
+        if http.data == Some(true) || http.limits != HttpLimits::default() {
+            seats.log_if_reduced(limits);
+        }
         let port = Port { router, seats, bounds: Bounds::default(), tls: tls.clone(), stop };
         Self::serve(listener, port, async move {
             if let Some(tls) = tls {

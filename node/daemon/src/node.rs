@@ -1,5 +1,5 @@
 //! A node: starts its components in order and stops them in reverse order. Each phase logs a line before it
-//! begins.
+//! begins, at the debug level unless it can take long.
 //!
 //! [`Node::start`] opens the storage, the cluster session and the client session, and verifies that no other
 //! process runs with this node id. It then returns, and a background task waits until this node is a cluster
@@ -17,6 +17,7 @@ use odgm_storage::composite::is_damage;
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
+use odgm_transport::timer::BoxFuture;
 use odgm_transport::zenoh::ZenohSession;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -76,6 +77,16 @@ impl Node {
     /// # Errors
     /// Fails like [`Node::start`].
     pub async fn start_with(config: Configuration) -> anyhow::Result<Node> {
+        Node::start_boxed(config).await
+    }
+
+    /// A future is compiled in each crate that awaits it. The box keeps the tasks of the node in this crate.
+    #[inline(never)]
+    fn start_boxed(config: Configuration) -> BoxFuture<'static, anyhow::Result<Node>> {
+        Box::pin(Node::open(config))
+    }
+
+    async fn open(config: Configuration) -> anyhow::Result<Node> {
         let cores = Cores::start().context("failed to start the core threads")?;
         config.zenoh_ports().iter().for_each(|port| port.log());
         let secrets = config.read_secrets()?;
@@ -102,17 +113,19 @@ impl Node {
         let node = identity.node;
         let promise = VotePromise::open(&stores.disk, &stores.dir, config.raft.election.max.duration())?;
 
-        tracing::info!("opening the cluster session");
+        tracing::debug!("opening the cluster session");
         let options = match &access {
             Some(access) => access.between_nodes(config.cluster_session())?,
             None => config.cluster_session(),
         };
         let options = if is_new { options.without_waiting() } else { options };
-        let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster session")?;
-        tracing::info!(endpoints = nodes.locators().join(" "), "listening for other nodes");
+        let nodes = ZenohSession::open(&options, "cluster")
+            .await
+            .context("failed to open the cluster session (cluster.listen)")?;
+        tracing::debug!(endpoints = nodes.locators().join(" "), "listening for other nodes");
         let cluster: Arc<dyn Session> = nodes.clone();
 
-        tracing::info!(%node, "checking for other processes with this node id");
+        tracing::debug!(%node, "checking for other processes with this node id");
         let epoch = new_epoch();
         let mut presence = Presence::open(&cluster, &config.cluster.name, node, epoch, secrets.clone())?;
         // An id that was created just now has no duplicate.
@@ -121,7 +134,7 @@ impl Node {
         // The client port stays closed meanwhile, so that the clients of a duplicate try their next endpoint.
         presence.admit(listen).await?;
 
-        tracing::info!("opening the client session");
+        tracing::debug!("opening the client session");
         let opening = Instant::now();
         let port = Arc::new(ClientPort::open(&config, access, nodes.clone()).await?);
         // Opening waits for slow links, behind which an existing directory may have its original.
@@ -396,11 +409,11 @@ async fn join_cluster(
     let initial = membership.initial_members.clone();
     tasks.spawn(bootstrap::write_first_records(system.clone(), initial, context.member.stop.clone()));
 
-    tracing::info!("checking for other clusters with the same root on the client network");
+    tracing::debug!("checking for other clusters with the same root on the client network");
     let announced = survey::announce(&context.survey, membership.cluster, opened).await;
     tasks.spawn(survey::keep_announced(context.survey.clone(), announced));
 
-    tracing::info!("starting the shards and serving clients");
+    tracing::debug!("starting the shards and serving clients");
     tasks.spawn(shards::follow(context.host.clone()));
     tasks.spawn(repartition::follow(context.admin.repartitions.clone()));
     tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
@@ -442,7 +455,7 @@ async fn start_system_shard(
     tasks: &Tasks,
     opened: Instant,
 ) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
-    tracing::info!("waiting until this node is a member of a cluster");
+    tracing::debug!("waiting until this node is a member of a cluster");
     bootstrap::wait_for_membership(
         &context.member.config,
         &context.member.links,
@@ -465,7 +478,7 @@ async fn start_system_shard(
         member.stop.run_until_cancelled(notifying).await
     });
 
-    tracing::info!(cluster = %membership.cluster, "starting the system shard");
+    tracing::debug!(cluster = %membership.cluster, "starting the system shard");
     restore::before_system_shard(&context.host).await?;
     let system = restore::start_system_shard(&context.host, &membership).await?;
     Ok((membership, system))

@@ -10,18 +10,20 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import DEADLINE, PACKAGE, REPOSITORY, Node, python
+from nodes import DEADLINE, PACKAGE, PROGRAM, REPOSITORY, Node, python
+from odgm.testing import TemporaryNode, temporary_node
 
 
-def output(node: Node, *arguments: str | Path) -> str:
+def output(node: Node | TemporaryNode, *arguments: str | Path) -> str:
     with python(node.endpoint, *arguments) as process:
         printed, errors = process.communicate(timeout=DEADLINE)
     assert process.returncode == 0 and not errors, errors
     return printed
 
 
-@pytest.mark.parametrize("page", ["python.md", "asyncio.md"])
-def test_the_manual_runs_and_prints_what_its_comments_say(node: Node, page: str) -> None:
+@pytest.mark.parametrize("page", ["python.md", "asyncio.md", "locks.md", "queues.md", "queries.md", "testing.md"])
+def test_the_manual_runs_and_prints_what_its_comments_say(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(PROGRAM.parent))
     manual = (REPOSITORY / "docs/build" / page).read_text()
     blocks = re.findall(r"^```python\n(.*?)^```$", manual, re.MULTILINE | re.DOTALL)
     assert max(len(block.splitlines()) for block in blocks) <= 10
@@ -34,7 +36,8 @@ def test_the_manual_runs_and_prints_what_its_comments_say(node: Node, page: str)
         for comment in re.findall(r"print\(.*\)  # (.*)", program)
         for line in comment.split(", then ")
     ]
-    assert output(node, "-c", program).splitlines() == expected
+    with temporary_node() as node:
+        assert output(node, "-c", program).splitlines() == expected
 
 
 def test_the_fleet_delivers_every_order(node: Node) -> None:

@@ -27,7 +27,7 @@ impl GridClient {
     /// ```
     ///
     /// # Errors
-    /// Fails if the grid refuses the request or does not reply before the deadline.
+    /// Fails if the cluster refuses the request or does not reply before the deadline.
     pub async fn admin(
         &self,
         path: &str,

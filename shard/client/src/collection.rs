@@ -344,7 +344,7 @@ impl<W> Change<'_, W> {
         self
     }
 
-    /// Sets the request id, 1 to 64 bytes. Another change with the same id within a minute has no effect and
+    /// Sets the request id, 1 to 64 bytes. Another change with the same id within 45 s has no effect and
     /// receives this change's reply, so a program that is unsure whether it sent a request can safely send it
     /// again. By default an id is generated.
     pub fn rid(mut self, rid: impl Into<String>) -> Self {

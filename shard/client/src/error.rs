@@ -70,7 +70,7 @@ impl ClientError {
             || matches!(self.code(), Some(Code::NotLeader | Code::Unavailable | Code::Timeout))
     }
 
-    /// Returns the error code if the grid refused the request.
+    /// Returns the error code if the cluster refused the request.
     pub fn code(&self) -> Option<Code> {
         match self {
             ClientError::Refused(refused) => Some(refused.code),
@@ -84,7 +84,7 @@ pub(super) fn invalid(refusal: Refusal) -> ClientError {
 }
 
 fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&str>) -> String {
-    let mut text = format!("no decisive answer within {waited:?}");
+    let mut text = format!("no decisive answer within {waited:.1?}");
     match last {
         Some(last) => text.push_str(&format!("; last refusal: {last}")),
         None => text.push_str(": no node is currently serving the request, or the nodes use another root"),

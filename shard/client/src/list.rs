@@ -206,7 +206,7 @@ impl Lister<'_> {
     /// collection is repartitioned meanwhile, the list continues with the keys that it has not returned.
     ///
     /// # Errors
-    /// Fails if an argument of a builder method was invalid, if the grid refuses the request, or with
+    /// Fails if an argument of a builder method was invalid, if the cluster refuses the request, or with
     /// [`ClientError::Unknown`] if no complete page arrives in time.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
         loop {

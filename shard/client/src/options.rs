@@ -9,7 +9,7 @@ use super::error::{Result, invalid};
 /// Options of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientOptions {
-    /// The keys of the grid. Default: those under `odgm`.
+    /// The keys of the cluster. Default: those under `odgm`.
     pub keys: Keys,
     /// Timeout of an operation, including all retries. Default 10 s. A command gives up after at most three
     /// quarters of the nodes' `limits.rid_window` (60 s by default), because a retry after the window would

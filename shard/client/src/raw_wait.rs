@@ -38,7 +38,7 @@ impl GridClient {
     /// without a `rid` gives up its place when it is refused, or when this future is dropped.
     ///
     /// # Errors
-    /// Fails if the grid refuses the request or does not reply before the deadline.
+    /// Fails if the cluster refuses the request or does not reply before the deadline.
     pub async fn send_raw(&self, request: RawRequest) -> Result<Sample> {
         match request.waiting_time() {
             Some(wait) => Box::pin(self.wait_raw(request, wait)).await,

@@ -276,7 +276,7 @@ impl Resumed<'_> {
     /// about 64 KiB, so copy any that you keep.
     ///
     /// # Errors
-    /// Fails if the grid refuses a request or does not reply before the client's deadline. The call can be
+    /// Fails if the cluster refuses a request or does not reply before the client's deadline. The call can be
     /// retried, and the watch continues where it was.
     pub async fn next(&mut self) -> Result<Option<(Seen, Event)>> {
         loop {

@@ -153,7 +153,7 @@ impl GridClient {
     /// Sets a value. If `rid` is `None`, one is generated and used for all retries.
     ///
     /// # Errors
-    /// A refusal by the grid, such as `CONFLICT`; [`ClientError::Unknown`] if no decisive reply arrives.
+    /// A refusal by the cluster, such as `CONFLICT`; [`ClientError::Unknown`] if no decisive reply arrives.
     pub async fn put(
         &self,
         collection: &CollectionName,

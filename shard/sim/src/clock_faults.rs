@@ -1,6 +1,6 @@
 //! How much earlier than in true time a deadline may pass, given the clock faults of a run so far.
 //!
-//! The bounds are those of docs/concepts/guarantees.md, Clock steps.
+//! The bounds are those of docs/reference/edge-cases.md, Clocks and expiry.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

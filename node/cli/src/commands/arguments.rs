@@ -4,6 +4,7 @@ mod administration;
 mod backup;
 mod contexts;
 mod dashes;
+mod groups;
 mod help;
 mod keys;
 mod kubernetes;
@@ -44,7 +45,7 @@ pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch,
 pub(super) use records::*;
 pub(super) use recover::Recover;
 
-/// A Zenoh-native object data grid: run a node, or connect to one.
+/// A replicated object store for zenoh networks: run a node, or connect to one.
 #[derive(Debug, Parser)]
 #[command(name = "odgm", version, propagate_version = true, after_help = EXIT_CODES)]
 pub struct Cli {
@@ -58,7 +59,7 @@ pub struct Cli {
 
 impl Cli {
     /// Returns the commands and options, with their help pages.
-    pub(super) fn definition() -> clap::Command {
+    pub fn definition() -> clap::Command {
         help::apply(Cli::command())
     }
 
@@ -71,10 +72,11 @@ impl Cli {
         let mut command = definition.clone();
         command.build();
         let line = dashes::protect(&command, line.into_iter().collect())?;
-        let cli = Cli::from_arg_matches(&definition.try_get_matches_from(&line)?)?;
+        let cli = Cli::from_arg_matches(&groups::apply(definition).try_get_matches_from(&line)?)?;
         if matches!(
             cli.command,
             Command::Start(_)
+                | Command::Demo
                 | Command::Config(_)
                 | Command::Access(Access::Test(_))
                 | Command::Doctor(_)
@@ -169,6 +171,8 @@ fn period(text: &str) -> Result<Duration, String> {
 pub enum Command {
     /// Run a node. Without a configuration: one node, data in ./odgm-data, collection "default".
     Start(Start),
+    /// Run three temporary nodes with a simulated fleet of robots, until Ctrl-C.
+    Demo,
     /// Print the value of a key.
     Get(Get),
     /// Set a value.
@@ -217,7 +221,7 @@ pub enum Command {
     Sync(SyncArguments),
     /// Turn the data of one stopped node into a working cluster, after the other nodes were lost.
     Recover(Recover),
-    /// The same as `cluster status`.
+    /// Show the health of the cluster, its nodes and its shards, as `cluster status` does.
     Status(Status),
     /// Collections: create, update, list, describe, delete.
     #[command(subcommand)]
@@ -381,6 +385,13 @@ pub struct Start {
     /// Log format.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
+    /// Run a standalone node for tests, on free ports and with data that is deleted when it stops. Prints its
+    /// endpoint once it is ready.
+    #[arg(long)]
+    pub temporary: bool,
+    /// Stop when standard input is closed, so that the node ends with the program that started it.
+    #[arg(long)]
+    pub until_eof: bool,
 }
 
 /// `odgm config`.

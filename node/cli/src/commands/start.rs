@@ -1,5 +1,8 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+mod stop_requests;
+mod temporary;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
@@ -9,65 +12,66 @@ use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, Reloaded
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
-use tokio::signal::unix::{SignalKind, signal};
+
 use tokio_util::sync::CancellationToken;
 
+use self::stop_requests::StopRequests;
+use self::temporary::Temporary;
 use super::arguments::{Layers, Start};
 use super::configuration;
-use crate::output::{self, Failure};
+use crate::output::{self, Failure, Format};
 
-/// Time after the first signal during which a second one is ignored.
-const SECOND_SIGNAL_AFTER: std::time::Duration = std::time::Duration::from_secs(2);
 /// Time for the syncs to release their locks.
 const SYNC_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Runs a node until it gets a signal, or fails.
-pub(super) async fn run(start: Start) -> Result<u8, Failure> {
+/// Runs a node until it is told to stop, or fails.
+pub(super) async fn run(mut start: Start, format: Format) -> Result<u8, Failure> {
     use_small_pages();
+    let mut terminate = StopRequests::new(&start)?;
+    let temporary = start.temporary.then(|| Temporary::prepare(&mut start.layers)).transpose()?;
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let mut terminate = signals()?;
     let metrics = Metrics::install();
     let stop = CancellationToken::new();
     let upkeep = tokio::spawn(metrics.clone().upkeep(stop.clone()));
     let config = loaded.config;
+    if let Some(temporary) = &temporary {
+        temporary.check(&config)?;
+    }
     let (name, http) = (config.node.name.clone(), config.http.listen.clone());
     let settings = http_settings(&config, &start.layers)?;
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     tracing::info!(node = name, version = env!("CARGO_PKG_VERSION"), "starting");
-    tracing::info!(
-        limit = MemoryLimit::of_this_process().map_or_else(|| "unknown".to_owned(), |limit| limit.to_string()),
-        write_buffer = %config.storage.data.write_buffer_bytes,
-        data_cache = %config.storage.data.cache_bytes,
-        log_cache = %config.storage.log.cache_bytes,
-        inflight = %config.limits.inflight_bytes,
-        "memory"
-    );
+    log_memory(&config);
 
+    // These only explain a failure, because zenoh can be configured to wait for a port.
+    let remedies = config.unusable_ports();
+    let failed = |error: String| Failure::Refused([&[error], &remedies[..]].concat().join("\n"));
     let first = config.clone();
     let node = tokio::select! {
-        started = Node::start_with(config) => started.map_err(|error| Failure::Refused(format!("{error:#}")))?,
-        () = signalled(&mut terminate) => return Ok(output::DONE),
+        started = Node::start_with(config) => started.map_err(|error| failed(format!("{error:#}")))?,
+        () = terminate.next() => return Ok(output::DONE),
     };
     let code = match HttpServer::start_for(&node, Views::of(&node, metrics), settings).await {
         Ok(server) => {
-            tracing::info!(node = name, http = %server.address(), "started");
-            tracing::info!("the console is at {scheme}://{}/", reachable(server.address()));
-            let code = serve(&node, (start.layers, first), &mut terminate).await;
+            let console = format!("{scheme}://{}", reachable(server.address()));
+            tracing::info!(http = %server.address(), "started; the console is at {console}/");
+            let greeting = temporary.as_ref().map(|_| temporary::greeting(&first, &console, format));
+            let code = serve(&node, (start.layers, first), greeting, &mut terminate).await;
             server.stop().await;
             code
         }
         Err(error) => {
-            Failure::Refused(format!("http.listen {http:?}: {error}")).report(output::Format::Text);
+            failed(format!("http.listen {http:?}: {error}")).report(Format::Text);
             output::REFUSED
         }
     };
-    let needs_restart = code != output::DONE && node.needs_restart();
+    let needs_restart = code != output::DONE && temporary.is_none() && node.needs_restart();
     let is_forced = tokio::select! {
         () = node.stop_before_exit() => false,
-        () = second_signal(&mut terminate) => true,
+        () = terminate.second_signal() => true,
     };
     tracing::info!(node = name, impatient = is_forced, "stopped");
     stop.cancel();
@@ -77,6 +81,25 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
         return Err(Failure::Refused(format!("failed to restart: {}", restart())));
     }
     Ok(code)
+}
+
+/// Logs the memory budgets, unless they are the defaults.
+fn log_memory(config: &Configuration) {
+    let budgets = |config: &Configuration| {
+        let storage = &config.storage;
+        [
+            storage.data.write_buffer_bytes,
+            storage.data.cache_bytes,
+            storage.log.cache_bytes,
+            config.limits.inflight_bytes,
+        ]
+    };
+    if budgets(config) != budgets(&Configuration::default()) {
+        let [write_buffer, data_cache, log_cache, inflight] = budgets(config);
+        let limit =
+            MemoryLimit::of_this_process().map_or_else(|| "unknown".to_owned(), |limit| limit.to_string());
+        tracing::info!(limit, %write_buffer, %data_cache, %log_cache, %inflight, "memory");
+    }
 }
 
 /// Replaces this process by a new one with the same arguments. Returns only when that fails.
@@ -137,11 +160,19 @@ fn use_small_pages() {
     }
 }
 
-/// Waits for a signal or a failure; returns the exit code.
-async fn serve(node: &Node, (layers, first): (Layers, Configuration), terminate: &mut Signals) -> u8 {
+/// Waits for a request to stop or a failure; returns the exit code. Prints `greeting` once the node is ready.
+async fn serve(
+    node: &Node,
+    (layers, first): (Layers, Configuration),
+    greeting: Option<String>,
+    terminate: &mut StopRequests,
+) -> u8 {
     let ready = async {
         if node.ready().await.is_ok() {
             tracing::info!("ready");
+            if let Some(Err(error)) = greeting.map(output::line) {
+                tracing::warn!(%error, "failed to print the endpoint");
+            }
         }
     };
     let stop_syncs = CancellationToken::new();
@@ -160,10 +191,10 @@ async fn serve(node: &Node, (layers, first): (Layers, Configuration), terminate:
         std::future::pending::<()>().await;
     };
     let code = tokio::select! {
-        () = signalled(terminate) => output::DONE,
+        () = terminate.next() => output::DONE,
         failure = node.failed() => {
             let code = if matches!(failure, node::Failure::Storage(_)) { output::STORAGE } else { output::REFUSED };
-            Failure::Refused(failure.to_string()).report(output::Format::Text);
+            Failure::Refused(failure.to_string()).report(Format::Text);
             code
         }
         () = running => output::DONE,
@@ -172,30 +203,4 @@ async fn serve(node: &Node, (layers, first): (Layers, Configuration), terminate:
     // A lock that is not released in time expires.
     let _ = tokio::time::timeout(SYNC_GRACE, syncs).await;
     code
-}
-
-type Signals = [tokio::signal::unix::Signal; 2];
-
-fn signals() -> Result<Signals, Failure> {
-    let listen = |kind| signal(kind).map_err(|error| Failure::Refused(format!("signals: {error}")));
-    Ok([listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?])
-}
-
-/// Waits for a second signal. An immediate one is ignored, because a process may receive the same signal
-/// twice: directly and through its process group.
-async fn second_signal(signals: &mut Signals) {
-    let pause = tokio::time::Instant::now() + SECOND_SIGNAL_AFTER;
-    loop {
-        signalled(signals).await;
-        if tokio::time::Instant::now() > pause {
-            return;
-        }
-    }
-}
-
-async fn signalled([terminate, interrupt]: &mut Signals) {
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
 }

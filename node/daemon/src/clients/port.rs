@@ -82,8 +82,12 @@ impl ClientPort {
         let is_relayed = options.unrelayed_endpoints().0.len() < options.listen.len();
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
-        opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
-        let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
+        opener.gateway =
+            Gateway::bind(&options).await.context("failed to open the client session (zenoh.listen)")?;
+        let opened = opener
+            .open(options, &credentials)
+            .await
+            .context("failed to open the client session (zenoh.listen)")?;
         let dialer = opener.open_dialer(&credentials).await?;
         let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
         endpoint.set_delegated(credentials.delegated_collections());

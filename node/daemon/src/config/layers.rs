@@ -217,8 +217,16 @@ impl Merged {
 }
 
 /// Variables read by the client commands. They are legitimate in a node's environment.
-const CLIENTS: [&str; 6] =
-    ["ODGM_CONNECT", "ODGM_USER", "ODGM_PASSWORD_FILE", "ODGM_CACERT", "ODGM_CERT", "ODGM_KEY"];
+const CLIENTS: [&str; 8] = [
+    "ODGM_CONTEXT",
+    "ODGM_CONTEXTS",
+    "ODGM_CONNECT",
+    "ODGM_USER",
+    "ODGM_PASSWORD_FILE",
+    "ODGM_CACERT",
+    "ODGM_CERT",
+    "ODGM_KEY",
+];
 
 fn read_file(path: &Path) -> Result<Document, ConfigErrors> {
     let source = path.display().to_string();

@@ -56,7 +56,7 @@ impl Stores {
         let opened = Instant::now();
         let clock = Arc::new(move || opened.elapsed());
         let storage = CompositeStorage::open(disk.clone(), &dir, config.storage_options(), clock)
-            .with_context(|| format!("data directory {}", dir.display()))?;
+            .with_context(|| format!("data directory {} (node.data_dir)", dir.display()))?;
         check_may_start(&dir)?;
         installation::reset_if_scheduled(&disk, &dir, &storage)?;
         let log = storage.log().clone();

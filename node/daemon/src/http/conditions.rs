@@ -8,7 +8,7 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 use super::error::{HttpError, Result};
 use super::headers::{invalid, lines};
 
-/// Maximum number of this grid's tags in a header. A write tries each tag of `If-Match` in turn.
+/// Maximum number of this cluster's tags in a header. A write tries each tag of `If-Match` in turn.
 const MAX_TAGS: usize = 64;
 
 /// The version of an object. Revisions start again in a new incarnation, so an entity tag has both.

@@ -41,7 +41,7 @@ pub(super) async fn serve(
         target => target,
     };
     let Some(mut target) = target else {
-        let message = format!("no such path; the keys of this grid start with /{}/", keys.root());
+        let message = format!("no such path; the keys of this cluster start with /{}/", keys.root());
         return Err(HttpError::new(Code::NotFound, message));
     };
     let is_read = matches!(head.method, Method::GET | Method::HEAD);

@@ -1,4 +1,4 @@
-//! Serves `openapi.yaml` as JSON, with the root of this grid in its paths. It has no secret, and needs no login.
+//! Serves `openapi.yaml` as JSON, with the root of this cluster in its paths. It has no secret, and needs no login.
 
 use std::sync::{Arc, LazyLock};
 

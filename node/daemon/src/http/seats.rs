@@ -94,8 +94,14 @@ impl Seats {
             limits[kind] = u32::try_from(left / sharing).unwrap_or(u32::MAX).clamp(1, wanted[kind].max(1));
             left = left.saturating_sub(limits[kind].into());
         }
-        if limits != wanted {
-            let [connections, event_streams, lists, waits] = limits;
+        let (taken, spare_freed) = Default::default();
+        Arc::new(Seats { limits, spare_limit: spare as usize, taken, spare_freed })
+    }
+
+    /// Logs the limits in effect if they are below the configured ones.
+    pub(super) fn log_if_reduced(&self, mut configured: HttpLimits) {
+        if self.limits != configured.counts().map(|(_, count)| *count) {
+            let [connections, event_streams, lists, waits] = self.limits;
             tracing::info!(
                 connections,
                 event_streams,
@@ -104,8 +110,6 @@ impl Seats {
                 "reduced the HTTP limits to fit the open file limit"
             );
         }
-        let (taken, spare_freed) = Default::default();
-        Arc::new(Seats { limits, spare_limit: spare as usize, taken, spare_freed })
     }
 
     /// Waits until a spare seat is free, and evicts connections whose grace period is over if none is.

@@ -57,7 +57,7 @@ pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
             "the open file limit is low; reducing the maximum number of client sessions"
         );
     } else {
-        tracing::info!(files, was, sessions, "open file limit and maximum number of client sessions");
+        tracing::debug!(files, was, sessions, "open file limit and maximum number of client sessions");
     }
     shares
 }

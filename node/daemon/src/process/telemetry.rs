@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-pub use self::catalog::CATALOG;
+pub use self::catalog::{CATALOG, METRICS};
 use self::queue::LogQueue;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library

@@ -8,7 +8,7 @@
 //!
 //! If no reachable node knows a later generation, the restored node can help to form a majority that lacks acknowledged
 //! writes. The history of the group then forks. A replica that holds the other branch detects this when it returns
-//! (`raft/fork.rs`), and is rebuilt. See `docs/internals/formats/volume.md` for the file and the messages.
+//! (`raft/repair/fork.rs`), and is rebuilt. See `docs/internals/formats/volume.md` for the file and the messages.
 
 mod comparison;
 mod generation;

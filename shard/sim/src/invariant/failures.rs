@@ -12,7 +12,7 @@ impl Invariant for NoFailure {
     }
 
     fn source(&self) -> &'static str {
-        "docs/operate/operations.md, Exit codes"
+        "docs/reference/errors.md, Exit codes"
     }
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {

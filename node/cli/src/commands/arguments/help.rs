@@ -7,10 +7,12 @@ use clap::{Arg, Command};
 
 /// The examples, without the program name. A page shows those of its command or of its subcommands.
 const EXAMPLES: &[&str] = &[
+    "demo",
     "start",
     "put default/alice hello",
     "get default/alice",
     "start --config odgm.yaml --set node.name=edge-1",
+    "start --temporary -o json",
     "put users/alice/email alice@example.org --ttl 1h --if-absent",
     "put users/alice --file alice.json --encoding application/json",
     "get users/alice/email --connect 10.0.0.1:7447 -o json",
@@ -44,8 +46,8 @@ const EXAMPLES: &[&str] = &[
     "restore backups/ --check",
     "restore grid.backup --identity backup.key",
     "mirror robots --to cloud",
-    "mirror telemetry --to site --objects robot7 --keep-deleted",
-    "sync twins --with site --objects robot7",
+    "mirror telemetry --to site --objects robot7: --keep-deleted",
+    "sync twins --with site --objects robot7:",
     "sync --conflicts",
     "recover --data odgm-data",
     "recover --data odgm-data --yes",
@@ -101,7 +103,7 @@ const EXAMPLES: &[&str] = &[
 ];
 
 /// The top page shows only the first examples.
-const TOP_EXAMPLES: usize = 3;
+const TOP_EXAMPLES: usize = 4;
 
 /// Applies the layout to the top command and to all of its subcommands.
 pub(super) fn apply(top: Command) -> Command {

@@ -1,12 +1,12 @@
-//! Checks the tables of `docs/reference/configuration.md`, which are generated from the doc comment of each key.
-//! `ODGM_WRITE_DOCS=1` regenerates them.
+//! The tables of `docs/reference/configuration.md`, from the doc comment of each key.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
 
 use odgm_node_daemon::config::Configuration;
 use serde_json::Value;
+
+use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
 const SOURCES: [&str; 15] = [
@@ -122,10 +122,9 @@ fn rows(types: &BTreeMap<String, Vec<Part>>, path: &str, kind: &str, defaults: &
 
 #[test]
 fn the_configuration_page_matches_the_doc_comments() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut types = BTreeMap::new();
     for source in SOURCES {
-        types_of(&std::fs::read_to_string(root.join(source)).unwrap(), &mut types);
+        types_of(&std::fs::read_to_string(root().join(source)).unwrap(), &mut types);
     }
     // These are written inside their collections.
     types
@@ -158,13 +157,5 @@ fn the_configuration_page_matches_the_doc_comments() {
         rows(&types, &format!("{}{list}", section.name), kind, &defaults[&section.name], &mut tables);
         tables.push('\n');
     }
-    let tables = tables.trim_end().to_owned() + "\n";
-    let page = root.join("docs/reference/configuration.md");
-    let present = std::fs::read_to_string(&page).unwrap();
-    let (intro, present_tables) = present.split_at(present.find("## node\n").unwrap());
-    if std::env::var_os("ODGM_WRITE_DOCS").is_some() {
-        std::fs::write(&page, format!("{intro}{tables}")).unwrap();
-    } else {
-        assert!(present_tables == tables, "regenerate it with ODGM_WRITE_DOCS=1; it should be:\n{tables}");
-    }
+    check("configuration.md", &tables);
 }
