@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # install.sh TARGET: installs odgm as a Rust user does, from the URL of the repository, and checks the packages for crates.io.
-# Then starts the program, and runs the client of docs/build/zenoh.md as a separate project. Tests only what is committed.
+# Then starts the program, and runs the client of docs/build/rust.md as a separate project. Tests only what is committed.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export CARGO_TARGET_DIR=$1
@@ -50,8 +50,7 @@ export CARGO_PROFILE_DEV_DEBUG=false
 grep -e '^\[profile.dev.package\]' -e '^"\*" =' ../clone/Cargo.toml >>Cargo.toml
 cargo add --quiet odgm --git "file://$root" --no-default-features
 cargo add --quiet tokio --features full
-awk '/^### With the client of odgm/ {here = 1} here && /^```$/ && code {exit} code {print} here && /^```rust/ {code = 1}' \
-    "$root/docs/build/zenoh.md" >src/main.rs
+awk '/^```$/ && code {exit} code {print} /^```rust/ {code = 1}' "$root/docs/build/rust.md" >src/main.rs
 cargo build --quiet
 exec 9>"$CARGO_TARGET_DIR/ci-ports"
 flock 9
