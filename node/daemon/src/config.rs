@@ -97,10 +97,10 @@ pub struct Configuration {
     pub collection_storage: BTreeMap<String, Storage>,
     /// The `partition_by` of those collections by name, unless it is the default.
     pub partition_by: BTreeMap<String, Partitioner>,
-    /// Who [salvages](salvage.md) the only replica of a partition after damage. Default `manual`.
+    /// Who [salvages](../operate/salvage.md) the only replica of a partition after damage. Default `manual`.
     pub salvage: Salvage,
     /// The memory that all collections with `storage: memory` share on this node, including their history. With `0`, it
-    /// is [derived from the memory limit](sizing.md#collections-in-memory).
+    /// is [derived from the memory limit](../operate/sizing.md#collections-in-memory).
     pub memory_bytes: Size,
 }
 
