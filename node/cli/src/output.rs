@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Write};
 
 use odgm_shard_client::{ClientError, Event, Listed};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::Code;
 use serde_json::{Map, Value, json};
 
 use crate::terminal;
@@ -90,6 +91,14 @@ impl Failure {
                 writeln!(stderr, "{}", String::from_utf8_lossy(&refused.encode().payload))
             }
             (Format::Json, other) => writeln!(stderr, "{}", json!({"message": other.to_string()})),
+            (Format::Text, Failure::Client(ClientError::Refused(refused)))
+                if refused.code == Code::NoCollection =>
+            {
+                writeln!(
+                    stderr,
+                    "odgm: {refused}. `odgm collection list` shows the collections, and `odgm collection create` adds one"
+                )
+            }
             (Format::Text, Failure::Client(ClientError::Refused(refused))) => {
                 write!(stderr, "odgm: {refused}").and_then(|()| facts(&mut stderr, &refused.facts))
             }

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import PACKAGE, PROGRAM, free_port, until
+from nodes import PACKAGE, PROGRAM, until
 from odgm.testing import temporary_node
 
 
@@ -20,7 +20,7 @@ def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_two_nodes_run_side_by_side_and_leave_nothing(scratch: Path) -> None:
-    robots = {"collections": [{"name": "robots"}], "http.data": True}
+    robots = {"collections": [{"name": "robots"}]}
     with temporary_node(robots) as first, temporary_node(robots) as second:
         with odgm.connect(first.endpoint) as one, odgm.connect(second.endpoint) as other:
             one.collection("robots").put("r7", "idle")
@@ -49,10 +49,9 @@ def test_a_killed_test_stops_its_node(scratch: Path) -> None:
 
 
 def test_errors_name_their_cause(scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(odgm.Error, match=r"(?s)exited with 1.*colections"), temporary_node({"colections": []}):
+    with pytest.raises(odgm.Error, match=r"(?s)exited with 1:\ncolections"), temporary_node({"colections": []}):
         pass
-    alone = {"cluster.expected_nodes": 2, "cluster.peers": [f"tcp/127.0.0.1:{free_port()}"]}
-    with pytest.raises(odgm.Error, match="not ready within 1 s"), temporary_node(alone, timeout=1):
+    with pytest.raises(odgm.Error, match="not ready within 0 s"), temporary_node(timeout=0):
         pass
     monkeypatch.setenv("PATH", str(scratch))
     with pytest.raises(odgm.Error, match="odgm-server"), temporary_node():

@@ -34,7 +34,7 @@ use crate::output::Format;
 
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot, Status};
 pub(super) use backup::{Backup, Restore};
-pub(super) use contexts::Context;
+pub(super) use contexts::{Context, file as contexts_file};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
@@ -223,19 +223,19 @@ pub enum Command {
     Recover(Recover),
     /// Show the health of the cluster, its nodes and its shards, as `cluster status` does.
     Status(Status),
-    /// Collections: create, update, list, describe, delete.
+    /// Create, change, list and delete collections.
     #[command(subcommand)]
     Collection(Collection),
-    /// Cluster: status, check.
+    /// Check the replicas, review losses, and finalize an upgrade.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Nodes: list, drain, undrain, remove, replace.
+    /// List, drain, remove and replace nodes, and find slow requests.
     #[command(subcommand)]
     Node(Node),
-    /// Shards: status, transfer, snapshot, compact.
+    /// Inspect, move or compact one partition.
     #[command(subcommand)]
     Shard(Shard),
-    /// Snapshots: list, export, import, verify.
+    /// Export, import and verify the snapshot of one partition.
     #[command(subcommand)]
     Snapshot(Snapshot),
     /// Run benchmarks.

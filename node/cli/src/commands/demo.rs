@@ -10,6 +10,7 @@ use futures_util::future::try_join_all;
 use odgm_shard_client::GridClient;
 
 use self::node::DemoNode;
+use super::arguments::contexts_file;
 use super::scratch::{self, Ports};
 use super::signals::Signals;
 use crate::output::{self, Failure};
@@ -44,12 +45,7 @@ async fn show(directory: &Path) -> Result<(), Failure> {
     let endpoints = ports.each_ref().map(|ports| ports.clients.endpoint()).join(",");
     let client = GridClient::connect(&endpoints).await?;
     let fleet = fleet::prepare(&client).await?;
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-    let is_found = std::env::split_paths(&search_path)
-        .find_map(|directory| directory.join("odgm").canonicalize().ok())
-        .is_some_and(|found| found == program);
-    let folder = program.parent().filter(|_| !is_found);
-    output::line(introduction(ports[0].http.address(), &endpoints, folder, nodes[2].pid()))?;
+    output::line(introduction(ports[0].http.address(), &shell_setup(&program, &endpoints), nodes[2].pid()))?;
 
     tokio::select! {
         failed = try_join_all(nodes.iter_mut().map(keep_running)) => failed.map(drop),
@@ -72,11 +68,33 @@ async fn keep_running(node: &mut DemoNode) -> Result<(), Failure> {
     }
 }
 
-/// `folder` has the program, if the shell would not find it.
-fn introduction(console: &str, endpoints: &str, folder: Option<&Path>, victim: u32) -> String {
-    let quoted = |folder: &Path| folder.display().to_string().replace('\'', r"'\''");
-    let search_path =
-        folder.map(|folder| format!("  export PATH='{}':\"$PATH\"\n", quoted(folder))).unwrap_or_default();
+/// Returns the lines after which `odgm` in a shell like this one is `program`, and connects to the demo.
+fn shell_setup(program: &Path, endpoints: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let found =
+        std::env::split_paths(&search_path).find_map(|folder| folder.join("odgm").canonicalize().ok());
+    if let Some(folder) = program.parent().filter(|_| found.as_deref() != Some(program)) {
+        lines.push(format!(
+            r#"export PATH='{}':"$PATH""#,
+            folder.display().to_string().replace('\'', r"'\''")
+        ));
+    }
+    // The demo's nodes accept no login.
+    let logins = ["ODGM_CONTEXT", "ODGM_USER", "ODGM_PASSWORD_FILE", "ODGM_CERT", "ODGM_KEY"];
+    let set = Vec::from_iter(logins.into_iter().filter(|name| std::env::var_os(name).is_some()));
+    if !set.is_empty() {
+        lines.push(format!("unset {}", set.join(" ")));
+    }
+    if contexts_file().is_some_and(|file| file.exists()) {
+        lines.push("export ODGM_CONTEXTS=/nonexistent".to_owned());
+    }
+    lines.push(format!("export ODGM_CONNECT={endpoints}"));
+    lines
+}
+
+fn introduction(console: &str, setup: &[String], victim: u32) -> String {
+    let setup = setup.join("\n  ");
     format!(
         r#"
 Three robots take orders from a queue, report their positions and batteries, and share one dock.
@@ -84,7 +102,7 @@ The console is at http://{console}/
 
 In another terminal, connect to the demo:
 
-{search_path}  export ODGM_CONNECT={endpoints}
+  {setup}
 
 Then try these commands:
 

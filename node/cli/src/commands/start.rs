@@ -25,10 +25,10 @@ use crate::output::{self, Failure, Format};
 const SYNC_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Runs a node until it is told to stop, or fails.
-pub(super) async fn run(mut start: Start, format: Format) -> Result<u8, Failure> {
+pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     use_small_pages();
     let mut terminate = StopRequests::new(&start)?;
-    let temporary = start.temporary.then(|| Temporary::prepare(&mut start.layers)).transpose()?;
+
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -36,10 +36,8 @@ pub(super) async fn run(mut start: Start, format: Format) -> Result<u8, Failure>
     let metrics = Metrics::install();
     let stop = CancellationToken::new();
     let upkeep = tokio::spawn(metrics.clone().upkeep(stop.clone()));
-    let config = loaded.config;
-    if let Some(temporary) = &temporary {
-        temporary.check(&config)?;
-    }
+    let mut config = loaded.config;
+    let temporary = start.temporary.then(|| Temporary::apply(&mut config, &start.layers)).transpose()?;
     let (name, http) = (config.node.name.clone(), config.http.listen.clone());
     let settings = http_settings(&config, &start.layers)?;
     let scheme = if settings.tls.is_some() { "https" } else { "http" };

@@ -43,6 +43,13 @@ pub struct Setting {
     value: String,
 }
 
+impl Setting {
+    /// Returns the key, such as `zenoh.listen`.
+    pub fn key(&self) -> String {
+        self.path.join(".")
+    }
+}
+
 impl std::str::FromStr for Setting {
     type Err = SetError;
 

@@ -54,7 +54,8 @@ pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
             files,
             was,
             sessions,
-            "the open file limit is low; reducing the maximum number of client sessions"
+            "the open file limit is low; reducing the maximum number of client sessions. LimitNOFILE or `ulimit -Hn` \
+             raises it"
         );
     } else {
         tracing::debug!(files, was, sessions, "open file limit and maximum number of client sessions");

@@ -72,14 +72,19 @@ impl Drop for Running {
 #[test]
 fn the_commands_that_the_demo_prints_work_and_ctrl_c_leaves_nothing() {
     // The nodes of the demo would create this directory if they obeyed the variable.
-    let mut demo = Running::start(&["demo"], &[("ODGM_NODE__DATA_DIR", "../../real-data")]);
+    let real_data = ("ODGM_NODE__DATA_DIR", "../../real-data");
+    let contexts = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&contexts, "{current: site, contexts: {site: {root: elsewhere}}}").unwrap();
+    let variables = [real_data, ("ODGM_USER", "alice"), ("ODGM_CONTEXTS", contexts.path().to_str().unwrap())];
+    let mut demo = Running::start(&["demo"], &variables);
     let introduction = demo.printed("Press Ctrl-C");
     let lines = introduction.lines().filter_map(|line| line.strip_prefix("  "));
-    let (exports, commands): (Vec<_>, Vec<_>) =
-        lines.filter(|line| !line.starts_with('#')).partition(|line| line.starts_with("export "));
+    let (exports, commands): (Vec<_>, Vec<_>) = lines
+        .filter(|line| !line.starts_with('#'))
+        .partition(|line| line.starts_with("export ") || line.starts_with("unset "));
     let shell = |line: &str| {
         let script = [&exports[..], &[line]].concat().join("\n");
-        let output = Command::new("sh").args(["-ec", &script]).output().unwrap();
+        let output = Command::new("sh").args(["-ec", &script]).envs(variables).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         stdout(&output)
     };
@@ -113,8 +118,8 @@ fn a_temporary_node_ignores_the_places_and_peers_of_its_file() {
         "node: {{name: site-1, data_dir: '{data}'}}
 cluster: {{peers: [{cluster}], expected_nodes: 2, bootstrap: site-0, auto_join: true}}
 zenoh: {{listen: [{clients}], connect: [{clients}]}}
-collections: [{{name: default}}]
-sync: [{{collection: default, connect: [{clients}]}}]"
+collections: [{{name: default, replicas: 2}}]
+sync: [{{collection: default, objects: test, connect: [{clients}]}}]"
     );
     std::fs::write(&file, config).unwrap();
     let mut node =
@@ -129,15 +134,26 @@ sync: [{{collection: default, connect: [{clients}]}}]"
 }
 
 #[test]
-fn a_node_logs_a_few_lines_and_stops_when_its_input_ends() {
+fn a_node_stops_when_its_input_ends() {
     let mut node = Running::start(&["start", "--temporary", "--until-eof"], &[]);
     assert!(node.printed("\n").starts_with("tcp/127.0.0.1:"));
-    until("the log says so", || node.read("err").contains(" ready"));
-    let log = node.read("err");
-    // A machine with little memory or few file descriptors adds a line about each.
-    assert!(log.lines().count() <= 12 && !log.contains("HTTP limits"), "{log}");
     drop(node.child.stdin.take());
     node.assert_exits_and_leaves_nothing();
+}
+
+#[test]
+fn a_default_start_logs_a_few_lines() {
+    let node = Node::start();
+    until("the log says so", || node.log().contains(": ready"));
+    // Warnings concern the machine, such as its limit of open files. Little memory adds a line too.
+    let log = node.log();
+    assert!(log.matches(" INFO ").count() <= 11 && !log.contains("HTTP limits"), "{log}");
+}
+
+#[test]
+fn a_missing_collection_names_the_commands_that_help() {
+    let refusal = Node::start().refused(&["put", "robots/r7", "idle"]);
+    assert!(refusal.contains("NO_COLLECTION") && refusal.contains("`odgm collection create`"), "{refusal}");
 }
 
 #[test]

@@ -47,7 +47,7 @@ def temporary_node(
 
     Args:
         settings: Configuration keys and their values, such as `{"collections": [{"name": "robots"}]}`.
-        config: A configuration file. Its addresses, data directory, peers and syncs are not used.
+        config: A configuration file. Its addresses, data directory, peers, replica counts and syncs are not used.
         program: The path of `odgm`. By default, the one of the package `odgm-server`, or else the one on `PATH`.
         timeout: Seconds for the node to become ready.
 
@@ -75,7 +75,16 @@ def temporary_node(
             _stop(node)
         log.seek(0)
         problem = f"was not ready within {timeout} s" if line is None else f"exited with {node.returncode}"
-        raise Error(f"the temporary node {problem}:\n{log.read().decode(errors='replace')}")
+        lines = map(_unwrapped, log.read().decode(errors="replace").splitlines())
+        raise Error("\n".join([f"the temporary node {problem}:", *lines]))
+
+
+def _unwrapped(line: str) -> str:
+    """The program reports its failure as JSON, among the lines of its log."""
+    try:
+        return str(json.loads(line)["message"])
+    except (ValueError, KeyError, TypeError):
+        return line
 
 
 def _installed() -> str:

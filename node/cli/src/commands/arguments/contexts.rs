@@ -86,7 +86,7 @@ impl Context {
 }
 
 /// Returns the path of the user's contexts file, or `None` for a user without a home directory.
-pub(super) fn file() -> Option<PathBuf> {
+pub(in crate::commands) fn file() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     directory(FILE).or_else(|| {
         let config = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));

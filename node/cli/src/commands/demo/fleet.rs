@@ -89,7 +89,8 @@ impl Robot {
         loop {
             let done = if self.battery < LOW_BATTERY { self.charge().await } else { self.deliver().await };
             if let Err(error) = done {
-                tracing::debug!(%error, robot = self.name, "a task failed");
+                // The report fails too while the cluster has no majority.
+                let _ = self.report(&format!("failed: {error}")).await;
                 tokio::time::sleep(STEP).await;
             }
         }

@@ -31,6 +31,7 @@ impl StopRequests {
                 std::thread::Builder::new().name("stdin".into()).spawn(move || {
                     // An input that cannot be read has ended too.
                     let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+                    tracing::info!("standard input is closed; stopping (--until-eof)");
                     drop(ended);
                 })?;
             }

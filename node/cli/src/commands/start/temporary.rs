@@ -1,55 +1,52 @@
-//! `odgm start --temporary`: the directory and the ports of a node that leaves nothing behind.
+//! `odgm start --temporary`: the directory, the ports and the settings of a node that leaves nothing behind.
 
-use odgm_node_daemon::config::{Configuration, SetError, Setting};
+use odgm_node_daemon::config::Configuration;
 use serde_json::json;
 
 use crate::commands::arguments::Layers;
 use crate::commands::scratch::{self, Ports};
 use crate::output::{Failure, Format};
 
-/// Keeps the node away from the cluster that a configuration file or the environment describes.
-const STANDALONE: [&str; 5] = [
-    "cluster.peers=[]",
-    "cluster.expected_nodes=1",
-    "cluster.auto_join=false",
-    "zenoh.connect=[]",
-    "sync=[]",
-];
-
 /// Deletes the directory when it is dropped.
 pub(super) struct Temporary {
-    directory: tempfile::TempDir,
+    _directory: tempfile::TempDir,
     _ports: Ports,
 }
 
 impl Temporary {
-    /// Creates the directory, reserves the ports, and adds their settings below those of `--set`.
-    pub(super) fn prepare(layers: &mut Layers) -> Result<Self, Failure> {
-        let directory = scratch::directory("odgm-temporary-")?;
-        let ports = Ports::reserve()?;
-        let places = [
-            format!("node.data_dir={}", directory.path().display()),
-            format!("zenoh.listen={}", ports.clients.endpoint()),
-            format!("cluster.listen={}", ports.cluster.endpoint()),
-            format!("http.listen={}", ports.http.address()),
-        ];
-        // A file may name another node as the one that bootstraps the cluster.
-        let founder = layers.config.iter().flat_map(|_| ["node.name=odgm-0", "cluster.bootstrap=odgm-0"]);
-        let own: Result<Vec<Setting>, SetError> =
-            places.iter().map(String::as_str).chain(STANDALONE).chain(founder).map(str::parse).collect();
-        layers.settings.splice(..0, own.map_err(|error| Failure::Refused(error.to_string()))?);
-        Ok(Temporary { directory, _ports: ports })
-    }
-
-    /// Refuses a data directory from `--set`, whose user cannot expect it to be deleted or ignored.
-    pub(super) fn check(&self, config: &Configuration) -> Result<(), Failure> {
-        if config.node.data_dir != self.directory.path() {
+    /// Makes `config` that of a standalone node in a new directory, which keeps away from the data and the cluster
+    /// that it described. Only `--set` chooses an address instead of a free port.
+    pub(super) fn apply(config: &mut Configuration, layers: &Layers) -> Result<Self, Failure> {
+        let is_set = |key: &str| layers.settings.iter().any(|setting| setting.key() == key);
+        if is_set("node.data_dir") {
             let problem =
                 "--temporary deletes its data, so node.data_dir cannot be set; TMPDIR chooses the place";
             return Err(Failure::Usage(problem.into()));
         }
+        let directory = scratch::directory("odgm-temporary-")?;
+        directory.path().clone_into(&mut config.node.data_dir);
 
-        Ok(())
+        let ports = Ports::reserve()?;
+        if !is_set("zenoh.listen") || config.zenoh.listen.iter().all(|endpoint| endpoint.ends_with(":0")) {
+            config.zenoh.listen = vec![ports.clients.endpoint().to_owned()];
+        }
+        if !is_set("cluster.listen") {
+            config.cluster.listen = vec![ports.cluster.endpoint().to_owned()];
+        }
+        if !is_set("http.listen") {
+            ports.http.address().clone_into(&mut config.http.listen);
+            config.http.data.get_or_insert(true);
+        }
+
+        config.cluster.peers.clear();
+        config.cluster.expected_nodes = 1;
+        config.cluster.bootstrap.clone_from(&config.node.name);
+        config.zenoh.connect.clear();
+        config.sync.clear();
+        for collection in &mut config.collections {
+            collection.replicas = None;
+        }
+        Ok(Temporary { _directory: directory, _ports: ports })
     }
 }
 
