@@ -1,5 +1,7 @@
 //! `odgm doctor`: checks and repairs the data of a stopped node.
 
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use odgm_node_daemon::membership::identity::Identity;
@@ -17,9 +19,31 @@ use uuid::Uuid;
 use super::arguments::{self, LayerMove};
 use crate::output::{self, Failure, Format};
 
+/// Finds a file or directory that this user may not read. It is not damaged, so nothing may repair it.
+fn forbidden(path: &Path) -> Option<PathBuf> {
+    // Only root may read the directory that ext4 keeps at the top of a volume.
+    let is_data = |entry: &std::fs::DirEntry| entry.file_name() != "lost+found";
+    let kind = path.metadata().ok()?.file_type();
+    let found = if kind.is_dir() {
+        path.read_dir()
+            .map(|entries| entries.flatten().filter(is_data).find_map(|entry| forbidden(&entry.path())))
+    } else if kind.is_file() {
+        std::fs::File::open(path).map(|_| None)
+    } else {
+        Ok(None)
+    };
+    found.unwrap_or_else(|error| (error.kind() == ErrorKind::PermissionDenied).then(|| path.to_owned()))
+}
+
 /// Checks, repairs or migrates a layer. Returns the exit code: 0 if nothing is damaged, otherwise 1.
 pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, Failure> {
     let format = if arguments.json { Format::Json } else { format };
+    if let Some(path) = forbidden(&arguments.data) {
+        return Err(Failure::Refused(format!(
+            "no permission to read {}: run this command as the owner of the data, or correct the owner with chown",
+            path.display()
+        )));
+    }
     let scratch = match &arguments.scratch {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),
@@ -125,7 +149,7 @@ fn describe(data: Arc<dyn ApplicationDataStorage>) -> odgm_storage::Result<Optio
 }
 
 /// Checks the identity of the node, which is not part of the storage.
-fn check_identity(dir: &std::path::Path) -> Vec<Finding> {
+fn check_identity(dir: &Path) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Err(error) = Identity::read(dir) {
         let (path, what) = (dir.join(odgm_node_daemon::membership::identity::FILE), format!("{error:#}"));

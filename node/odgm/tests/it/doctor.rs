@@ -1,8 +1,10 @@
 //! `odgm doctor` on the data directory of a stopped node.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
-use odgm_harness::{Node, odgm, stderr, stdout};
+use odgm_harness::{Node, odgm, program, stderr, stdout};
 use serde_json::Value;
 
 fn data_of(node: &Node) -> String {
@@ -23,6 +25,27 @@ fn a_missing_data_directory_is_rejected_and_not_created() {
     let output = odgm(&["doctor", "--data", data.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr(&output).contains("not found") && !data.exists(), "{output:?}");
+}
+
+#[test]
+fn a_file_without_permission_is_not_repaired_as_damage() {
+    let mut node = Node::start();
+    node.done(&["put", "default/alice", "kept"]);
+    assert_eq!(node.terminate(), Some(0), "{}", node.log());
+    let file = std::fs::read_dir(node.data_dir().join("log")).unwrap().next().unwrap().unwrap().path();
+    let permissions = file.metadata().unwrap().permissions();
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o000)).unwrap();
+    let mut command = Command::new("setpriv");
+    if rustix::process::geteuid().is_root() {
+        command.arg("--bounding-set=-dac_override,-dac_read_search").arg("--inh-caps=-all");
+    }
+    let output =
+        command.arg(program()).args(["doctor", "--repair", "--data", &data_of(&node)]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(stderr(&output).contains(&format!("no permission to read {}", file.display())), "{output:?}");
+    std::fs::set_permissions(&file, permissions).unwrap();
+    node.restart();
+    assert_eq!(node.done(&["get", "default/alice"]), "kept");
 }
 
 #[test]
