@@ -11,12 +11,13 @@ import re
 import shutil
 import subprocess
 import sys
+import urllib.request
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from nodes import DEADLINE, PROGRAM, REPOSITORY, free_port
+from nodes import DEADLINE, PROGRAM, REPOSITORY, free_port, until
 
 DIST = os.environ.get("ODGM_DIST")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -28,6 +29,14 @@ def run(*command: str | Path, directory: Path | None = None) -> str:
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
+
+
+def is_ready(http: str) -> bool:
+    try:
+        with urllib.request.urlopen(f"http://{http}/readyz", timeout=DEADLINE):
+            return True
+    except OSError:
+        return False
 
 
 class System:
@@ -44,10 +53,12 @@ class System:
     @contextlib.contextmanager
     def node(self, start: str, user: str) -> Iterator[str]:
         """Runs the command line of a node on free ports, and yields the option that connects to it."""
-        endpoint = f"tcp/127.0.0.1:{free_port()}"
-        ports = f"--set=zenoh.listen={endpoint} --set=cluster.listen=tcp/127.0.0.1:0 --set=http.listen=127.0.0.1:0"
+        endpoint, http = f"tcp/127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+        ports = f"--set=zenoh.listen={endpoint} --set=cluster.listen=tcp/127.0.0.1:0 --set=http.listen={http}"
         with subprocess.Popen(self.command(f"{start} {ports} --until-eof", user), stdin=subprocess.PIPE) as node:
-            yield f"--connect={endpoint} --timeout={3 * DEADLINE}s"
+            until(lambda: node.poll() is not None or is_ready(http))
+            assert node.returncode is None
+            yield f"--connect={endpoint} --timeout={DEADLINE}s"
         assert node.returncode == 0
 
 
@@ -94,7 +105,7 @@ def only(dist: Path, pattern: str) -> Path:
 def stores_a_value(system: System, program: str) -> None:
     with system.node(f"cd $(mktemp -d); exec {program} start", "nobody") as connect:
         system.sh(f"{program} put default/greeting hello {connect}")
-        assert system.sh(f"{program} get default/greeting {connect}") == "hello\n"
+        assert system.sh(f"{program} get default/greeting {connect} 2>/dev/null") == "hello\n"
 
 
 def test_every_package_has_a_checksum(dist: Path) -> None:
@@ -141,8 +152,8 @@ def test_the_service_reads_its_secrets_and_keeps_its_data(dist: Path, system: Sy
     # An installation over the same version runs the scripts of an upgrade.
     system.sh("dpkg --install /odgm.deb; dpkg --remove odgm; test ! -e /usr/bin/odgm; dpkg --install /odgm.deb")
     with system.node(*service) as connect:
-        assert system.sh(f"odgm get default/greeting {connect} {login}") == "hello\n"
+        assert system.sh(f"odgm get default/greeting {connect} {login} 2>/dev/null") == "hello\n"
     assert "/var/lib/odgm is kept" in system.sh("dpkg --purge odgm; test ! -e /etc/odgm/odgm.yaml")
     system.sh("dpkg --install /odgm.deb")
     with system.node(*service) as connect:
-        assert system.sh(f"odgm get default/greeting {connect}") == "hello\n"
+        assert system.sh(f"odgm get default/greeting {connect} 2>/dev/null") == "hello\n"
