@@ -20,7 +20,9 @@ impl Running {
     fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Self {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("tmp")).unwrap();
-        let mut command = Command::new(program());
+        // Under nohup, the program would inherit that SIGHUP is ignored, and leave it so.
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").arg(program());
         command.args(arguments).envs(variables.iter().copied()).env("TMPDIR", "tmp").current_dir(home.path());
         let file = |name| File::create(home.path().join(name)).unwrap();
         let child = command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("err")).spawn().unwrap();
