@@ -1,23 +1,18 @@
 //! `ROOT/@admin`: cluster administration. The node that serves the system shard handles requests for
 //! collections and nodes, and rejects keys that do not exist. Each shard handles requests about itself
-//! ([`shards`]).
+//! ([`crate::shards::admin`]).
 
 pub(crate) mod auto_join;
 mod captures;
-mod check;
-mod collections;
+pub(crate) mod collections;
 pub(crate) mod configured_collections;
 pub(crate) mod fuzz;
 pub(crate) mod handles;
-pub(crate) mod health;
 pub(crate) mod idempotent_request;
 pub(crate) mod losses;
 pub(crate) mod meta;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod replica_survey;
-pub(crate) mod request;
-pub(crate) mod shards;
-pub(crate) mod yaml_limits;
 pub(crate) mod zones;
 
 use std::sync::Arc;
@@ -30,12 +25,19 @@ use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use self::request::AdminRequest;
 use crate::admin::handles::Admin;
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::clients::request::{self, AdminRequest};
+use crate::member::Member;
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
+use crate::shards::check;
 
 /// Maximum number of queued requests. Further requests are rejected as busy.
 const QUEUE: usize = 64;
+
+/// Returns the one key below `@admin` that every node answers itself.
+pub(crate) fn health_key(member: &Member) -> String {
+    format!("{}/@admin/health", member.config.cluster.root)
+}
 
 /// Declares the keys and handles requests while this node serves the system shard. Runs until the node stops.
 pub(crate) async fn serve(admin: Arc<Admin>) {
@@ -55,7 +57,7 @@ pub(crate) async fn serve(admin: Arc<Admin>) {
             changed = status.changed() => if changed.is_err() { return },
             query = queries.recv() => if let Some(query) = query {
                 let (admin, system) = (admin.clone(), system.clone());
-                if health::answers(&admin.member, &query) || is_shard(&admin, &system.map().borrow(), &query) {
+                if query.key.as_str() == health_key(&admin.member) || is_shard(&admin, &system.map().borrow(), &query) {
                     continue;
                 }
                 tokio::spawn(async move {

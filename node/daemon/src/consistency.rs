@@ -8,7 +8,7 @@ pub(crate) mod answer;
 pub(crate) mod background;
 pub(crate) mod compare;
 mod digest;
-pub(crate) mod messages;
 mod replica;
-pub mod report;
 pub(crate) mod state;
+
+pub use crate::reports::consistency as report;

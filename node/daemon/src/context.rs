@@ -1,5 +1,8 @@
 //! Builds the components of a node, each with the handles that it uses. This module runs no tasks.
 
+pub(crate) mod activity;
+pub(crate) mod inventory;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,14 +19,14 @@ use crate::clients::access_status::AccessStatus;
 use crate::clients::endpoint::ClientEndpoint;
 use crate::clients::reach::ClientReach;
 use crate::consistency::state::Consistency;
+use crate::context::activity::Activity;
+use crate::context::inventory::InventoryCache;
+use crate::directory::enrolment::Enrolment;
+use crate::directory::identity::Identity;
+use crate::directory::stores::Stores;
 use crate::disk::local::LocalDisk;
 use crate::disk::state::DiskState;
-use crate::disk::stores::Stores;
-use crate::health::activity::Activity;
-use crate::health::inventory::InventoryCache;
 use crate::member::Member;
-use crate::membership::enrolment::Enrolment;
-use crate::membership::identity::Identity;
 use crate::membership::survey::known::{OtherClusters, Survey};
 use crate::repartition::state::Repartitions;
 use crate::shards::host::ShardHost;

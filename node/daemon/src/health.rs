@@ -3,25 +3,19 @@
 //! The `tick` observes the node and never waits. Tasks that wait for the disk or the network run on their own
 //! schedules, and the tick reads only their results.
 
-pub(crate) mod activity;
-pub(crate) mod applications;
 pub(crate) mod assembly;
 pub mod availability;
 pub(crate) mod changes;
 pub(crate) mod checks;
 pub(crate) mod gauges;
-pub(crate) mod inventory;
-pub mod mirrors;
 pub(crate) mod outages;
-pub mod overview;
-pub(crate) mod readiness;
+pub(crate) mod queries;
 pub(crate) mod readiness_log;
-pub mod report;
 pub(crate) mod sampling;
 pub(crate) mod snapshot;
 pub mod status;
 mod storage;
 pub(crate) mod tick;
-pub(crate) mod timeline;
 pub(crate) mod view;
-pub(crate) mod writes;
+
+pub use crate::reports::{mirrors, overview, report};

@@ -1,6 +1,6 @@
 //! A running odgm node: its configuration, lifecycle, administration and HTTP port.
 //!
-//! The modules are listed from the top down.
+//! The modules form layers, which are listed from the top down.
 
 // Interfaces.
 pub mod builder;
@@ -9,22 +9,28 @@ pub mod json;
 pub mod node;
 pub mod stopped;
 
-// What a running node does.
-mod admin;
-pub mod consistency;
+// The whole node, and what is observed of it.
+mod context;
 pub mod health;
+
+// The components of a running node.
+mod admin;
+pub mod clients;
+pub mod consistency;
+mod disk;
+pub mod membership;
 mod repartition;
 mod shards;
 
-// What all of that rests on.
-pub mod clients;
-pub mod config;
-mod context;
-mod disk;
+// The handle that every component has, and the messages between nodes.
 mod member;
-pub mod membership;
 mod peers;
+
+// What needs no running node.
+pub mod config;
+mod directory;
 pub mod process;
+mod reports;
 
 /// Targets of `node/fuzz`. Not part of the stable interface.
 #[doc(hidden)]

@@ -2,6 +2,12 @@
 //!
 //! Every component starts from this handle. It gives no access to the node's storage or its client session.
 
+mod failure;
+pub(crate) mod leadership;
+pub(crate) mod system;
+pub(crate) mod system_requests;
+pub(crate) mod table;
+
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -17,25 +23,12 @@ use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::failure::Failure;
 use crate::config::{Configuration, Upgrade};
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
+use crate::member::table::Shards;
 use crate::peers::messages::ReplicaReport;
 use crate::peers::reports::PeerReports;
-use crate::shards::table::Shards;
-
-/// The reason why a node stopped on its own.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
-    /// The log could not be written or synced, so no further writes are acknowledged.
-    #[error("storage failure: {0}")]
-    Storage(String),
-    /// Another process runs as this node, or the node was replaced or removed.
-    #[error("{0}")]
-    Identity(String),
-    /// A component failed to start.
-    #[error("{0}")]
-    Start(String),
-}
 
 /// This node, from before it joins a cluster until it stops.
 #[derive(Debug)]

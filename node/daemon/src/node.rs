@@ -6,6 +6,8 @@
 //! member, starts the system shard, and starts the shards that the records assign to this node. A node that
 //! is waiting for its cluster is live but not ready.
 
+mod handler;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,25 +31,27 @@ use crate::clients::port::{ClientPort, LoadAccess, discovery};
 use crate::config::{Configuration, NodeConfig, ReloadedAccess};
 use crate::consistency::background;
 use crate::context::NodeContext;
+use crate::directory::identity::{Identity, Membership};
+use crate::directory::installation;
+use crate::directory::vote_promise::VotePromise;
 use crate::disk::{reclaim, salvage, space, storage_health};
 pub use crate::health::checks::Check;
-use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::{checks, status};
-use crate::health::{sampling, tick};
+use crate::health::{queries, sampling, tick};
 pub use crate::member::Failure;
 use crate::member::Member;
-use crate::membership::identity::{Identity, Membership};
+use crate::member::leadership;
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::survey::presence::Presence;
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::membership::vote_promise::VotePromise;
-use crate::membership::{bootstrap, installation, names};
+use crate::membership::{bootstrap, names};
 use crate::membership::{removal, survey};
-use crate::peers::{handler, silence};
+use crate::peers::silence;
 use crate::process::tasks::Tasks;
 use crate::repartition;
+use crate::reports::readiness::Readiness;
 use crate::shards::full_followers;
-use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
+use crate::shards::{self, leader_balance, reconfigure, restore};
 use crate::stopped::unattended;
 
 /// How long a process that is about to exit waits for its sessions to close.
@@ -204,7 +208,7 @@ impl Node {
 
     /// Shows the state of a sync that runs in this process in the console. Not part of the stable interface.
     #[doc(hidden)]
-    pub fn report_sync(&self, sync: crate::health::mirrors::Mirror) {
+    pub fn report_sync(&self, sync: crate::reports::mirrors::Mirror) {
         self.context.activity.report_sync(sync);
     }
 
@@ -371,7 +375,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     let (supervisor, stop) = (context.host.supervisor.clone(), context.member.stop.clone());
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
     tasks.spawn(sampling::watch(context.host.clone(), context.activity.clone()));
-    tasks.spawn(admin::health::serve(context.clone()));
+    tasks.spawn(queries::serve(context.clone()));
 }
 
 /// The second half of startup: from cluster membership to running shards.

@@ -7,7 +7,6 @@
 pub(crate) mod driver;
 mod former;
 pub(crate) mod messages;
-pub(crate) mod progress;
 mod sender;
 pub(crate) mod state;
 
@@ -24,8 +23,8 @@ use odgm_shard_server::state::{Command, Gate, Mode, Operation, Upkeep};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::former::FormerPartitions;
+use crate::member::table::RunningReplica;
 use crate::repartition::state::Repartitions;
-use crate::shards::table::RunningReplica;
 
 /// Interval between passes while the gate of a replica may have to change soon.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);

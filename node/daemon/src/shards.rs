@@ -1,20 +1,21 @@
 //! Runs exactly the replicas that the cluster records assign to this node.
 
+pub(crate) mod admin;
 mod captures;
+pub(crate) mod check;
 pub(crate) mod full_followers;
 
 pub(crate) mod host;
 mod incomplete;
 mod journals;
 pub(crate) mod leader_balance;
-pub(crate) mod leadership;
 pub(crate) mod local;
 pub(crate) mod reconfigure;
 mod renumbered;
 pub(crate) mod restore;
 mod start;
+pub(crate) mod status;
 mod stop;
-pub(crate) mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,9 +31,9 @@ use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
+use crate::member::table::RunningReplica;
 use crate::membership::upgrade;
 use crate::shards::host::ShardHost;
-use crate::shards::table::RunningReplica;
 
 /// Retry delay after a replica could not be started or stopped.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -30,9 +30,9 @@ pub use self::damage::check;
 use self::damage::{read_contents, read_records, system};
 pub use self::holding::Holding;
 pub use self::repair::{Repaired, repair};
-use crate::disk::losses::{Loss, Losses};
-use crate::membership::abandoned_records;
-use crate::membership::identity::{Identity, Membership};
+use crate::directory::abandoned_records;
+use crate::directory::identity::{Identity, Membership};
+use crate::directory::losses::{Loss, Losses};
 
 /// The replicas that were examined for damage, with a copy of those that have any.
 type Copies = Mutex<BTreeMap<GroupId, Option<Arc<Salvaged>>>>;

@@ -20,16 +20,16 @@ use uuid::Uuid;
 use crate::admin::handles::Admin;
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
-use crate::admin::request::AdminRequest;
 use crate::admin::{captures, meta};
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::clients::request::AdminRequest;
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
 
 /// How long a reply waits for the nodes to apply a change of the records.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the other nodes to apply new captures or a new role, which they do not report.
 const APPLY_DELAY: Duration = Duration::from_millis(250);
 
-pub(super) fn list(admin: &Admin, map: &ClusterMap) -> Value {
+pub(crate) fn list(admin: &Admin, map: &ClusterMap) -> Value {
     map.collections.iter().map(|(name, collection)| summary(admin, map, name, &collection.record)).collect()
 }
 

@@ -8,8 +8,8 @@ use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
 use crate::member::Member;
+use crate::member::system_requests::ask_system_shard;
 use crate::peers::messages::NodeRequest;
-use crate::peers::system_requests::ask_system_shard;
 
 /// How long to wait before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -17,7 +17,7 @@ use odgm_storage::data::memory::MemoryData;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Query, Reply, Responder};
 
-use crate::admin::request::AdminRequest;
+use crate::clients::request::AdminRequest;
 
 const ROOT: &str = "odgm";
 const REPLICAS_PER_NODE: usize = 16;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::clients::endpoint::ClientEndpoint;
 use crate::consistency::state::Consistency;
-use crate::disk::stores::Stores;
+use crate::directory::stores::Stores;
 use crate::member::Member;
 use crate::membership::survey::known::Survey;
 use crate::repartition::state::Repartitions;

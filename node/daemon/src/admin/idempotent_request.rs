@@ -11,8 +11,8 @@ use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::Operation;
 use serde_json::Value;
 
-use crate::admin::request::AdminRequest;
-use crate::membership::system::{ChangeError, SystemShard};
+use crate::clients::request::AdminRequest;
+use crate::member::system::{ChangeError, SystemShard};
 
 /// A request with a request id.
 #[derive(Debug)]

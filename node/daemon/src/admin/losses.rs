@@ -8,8 +8,8 @@ use odgm_transport::link::{PeerId, RpcError};
 use serde_json::{Value, json};
 
 use super::handles::Admin;
-use crate::disk::losses::{Loss, shard_name};
-use crate::disk::stores::Stores;
+use crate::directory::losses::{Loss, shard_name};
+use crate::directory::stores::Stores;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Returns the losses of all members, and the members that did not reply.

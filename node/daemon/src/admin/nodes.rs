@@ -21,11 +21,11 @@ use uuid::Uuid;
 use crate::admin::handles::Admin;
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
-use crate::admin::request::AdminRequest;
-use crate::health::overview::NodeState;
+use crate::clients::request::AdminRequest;
 use crate::member::Member;
-use crate::membership::system::SystemShard;
+use crate::member::system::SystemShard;
 use crate::peers::messages::{OtherCluster, hello_all};
+use crate::reports::overview::NodeState;
 
 /// How long a replacement waits for the new node to answer. Less than the timeout of a client's attempt, so that the
 /// client gets the reason.
@@ -33,7 +33,7 @@ const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node in the reply to `@admin/nodes`.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct ListedNode {
+pub(crate) struct ListedNode {
     name: String,
     id: NodeId,
     zone: String,
@@ -45,7 +45,7 @@ pub(super) struct ListedNode {
 }
 
 impl ListedNode {
-    pub(super) fn member(map: &ClusterMap, record: &NodeRecord, state: NodeState) -> Self {
+    pub(crate) fn member(map: &ClusterMap, record: &NodeRecord, state: NodeState) -> Self {
         let NodeRecord { name, id, zone, program, .. } = record.clone();
         ListedNode {
             name,
@@ -68,7 +68,7 @@ pub(super) async fn cluster(admin: &Admin) -> Value {
     describe_cluster(&admin.member, Some(admin.member.links.cluster()), &ReplicaSurvey::take(admin).await.met)
 }
 
-pub(super) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCluster]) -> Value {
+pub(crate) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCluster]) -> Value {
     let (config, map) = (&member.config.cluster, member.records());
     json!({
         "id": id, "name": config.name, "root": config.root, "others_met": met,

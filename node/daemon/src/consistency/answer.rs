@@ -6,12 +6,12 @@ use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_transport::link::{PeerId, RpcError};
 
 use super::digest;
-use super::messages::{CheckReply, CheckRequest};
 use super::replica::LocalReplica;
-use super::report::Report;
 use super::state::Received;
 use crate::consistency::state::Consistency;
+use crate::peers::check::{CheckReply, CheckRequest};
 use crate::peers::messages::{NodeReply, NodeRequest};
+use crate::reports::consistency::Report;
 
 /// Sends a request to a node, which may be this one.
 ///

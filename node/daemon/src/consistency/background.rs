@@ -8,10 +8,10 @@ use odgm_shard_server::replication::{Role, ShardState};
 use odgm_transport::uptime;
 
 use super::compare::compare;
-use super::messages::Pace;
 use super::replica::rafts;
-use super::report::ShardResult;
 use crate::consistency::state::Consistency;
+use crate::peers::check::Pace;
+use crate::reports::consistency::ShardResult;
 
 /// Delay before a shard is checked after node startup, or after a replica was found to differ. This ensures
 /// that a node that restarts more often than the interval still runs checks, and that a rebuild is verified.

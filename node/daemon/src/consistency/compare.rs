@@ -19,10 +19,10 @@ use odgm_shard_server::state::digest::DIGEST_VERSION;
 use uuid::Uuid;
 
 use super::answer::ask;
-use super::messages::{CheckReply, CheckRequest, Pace};
 use super::replica::LocalReplica;
-use super::report::{Observation, Observed, ReplicaResult, Report, ShardResult};
 use crate::consistency::state::Consistency;
+use crate::peers::check::{CheckReply, CheckRequest, Pace};
+use crate::reports::consistency::{Observation, Observed, ReplicaResult, Report, ShardResult};
 
 /// Number of attempts to reach an unresponsive node.
 const ATTEMPTS: usize = 4;

@@ -12,10 +12,10 @@ use odgm_shard_server::state::digest::{DIGEST_VERSION, Digester};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::messages::{CheckReply, Pace};
 use super::replica::LocalReplica;
 use super::state::Session;
 use crate::consistency::state::Consistency;
+use crate::peers::check::{CheckReply, Pace};
 
 /// Maximum number of concurrent checks on a node.
 const MAX_SESSIONS: usize = 256;

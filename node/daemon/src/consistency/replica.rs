@@ -8,7 +8,7 @@ use odgm_shard_server::runtime::CoreRuntime;
 use tokio_util::sync::CancellationToken;
 
 use crate::member::Member;
-use crate::membership::system::SYSTEM_GROUP;
+use crate::member::system::SYSTEM_GROUP;
 
 /// A Raft replica on this node.
 #[derive(Debug, Clone)]

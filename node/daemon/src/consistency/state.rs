@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::messages::{CheckReply, Pace};
-use super::report::Report;
 use crate::member::Member;
+use crate::peers::check::{CheckReply, Pace};
+use crate::reports::consistency::Report;
 
 /// A replica's state in one check. Dropping it stops the task that holds the views.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::Budget;
 
 use super::state::DiskState;
-use super::stores::Stores;
+use crate::directory::stores::Stores;
 use crate::member::Member;
 
 /// The handles of the tasks that watch the disk.

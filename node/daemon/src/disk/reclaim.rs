@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::garbage::{Garbage, is_mostly_obsolete};
 use crate::disk::local::LocalDisk;
-use crate::shards::table::RunningReplica;
+use crate::member::table::RunningReplica;
 
 /// Minimum interval between rounds while disk space is low. If the last round took longer, its duration is
 /// used instead.

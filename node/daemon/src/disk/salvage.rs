@@ -12,11 +12,11 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::supervision::Supervisor;
 use odgm_transport::uptime;
 
-use super::losses::shard_name;
-use super::stores::Stores;
 use crate::config::Salvage;
+use crate::directory::identity::replace_file;
+use crate::directory::losses::shard_name;
+use crate::directory::stores::Stores;
 use crate::member::{Failure, Member};
-use crate::membership::identity::replace_file;
 
 /// The file with which a node asks its next start for a salvage. It lists the damaged groups.
 pub(crate) const WANTED: &str = "salvage-wanted";

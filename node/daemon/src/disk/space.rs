@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::disk::local::LocalDisk;
+use crate::member::leadership;
 use crate::peers::messages::{self, Behind, NodeRequest};
 use crate::peers::reports::ReportSchedule;
-use crate::shards::leadership;
 
 /// Interval between disk measurements. The request budget bounds how much clients can write in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

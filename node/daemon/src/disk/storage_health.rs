@@ -6,7 +6,7 @@ use metrics::{counter, gauge};
 use odgm_storage::composite::{Health, LayerMetrics, Status};
 use tokio::time::MissedTickBehavior;
 
-use super::stores::Stores;
+use crate::directory::stores::Stores;
 use crate::member::Member;
 
 /// Checks until the node stops.

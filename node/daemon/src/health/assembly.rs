@@ -15,12 +15,12 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 
 use crate::context::NodeContext;
-use crate::health::activity::INTERVAL;
-use crate::health::overview::{ClusterName, NodeOverview, NodeState, Overview, Requests, Traffic};
-use crate::health::report::{Problem, WriteTotals};
+use crate::context::activity::INTERVAL;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
 use crate::peers::messages::{NodeReply, NodeRequest};
+use crate::reports::overview::{ClusterName, NodeOverview, NodeState, Overview, Requests, Traffic};
+use crate::reports::report::{Problem, WriteTotals};
 
 /// Returns the overview, with the traffic of the last `intervals` intervals.
 pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Overview {

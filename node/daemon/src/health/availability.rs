@@ -10,9 +10,9 @@ use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, formats
 use odgm_shard_server::replication::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::health::report::Problem;
 use crate::health::snapshot::NodeSnapshot;
-use crate::membership::system::SYSTEM_GROUP;
+use crate::member::system::SYSTEM_GROUP;
+use crate::reports::report::Problem;
 
 /// The name of the system shard in lists of shards.
 const SYSTEM_SHARD: &str = "@system/0";

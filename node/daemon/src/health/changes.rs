@@ -8,11 +8,11 @@ use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, NodeRecord};
 
 use super::availability::{Availability, listed};
-use super::readiness::Readiness;
-use super::report::Problem;
 use super::snapshot::NodeSnapshot;
-use super::timeline::Kind;
 use super::view::local_problems;
+use crate::reports::readiness::Readiness;
+use crate::reports::report::Problem;
+use crate::reports::timeline::Kind;
 
 /// What the last snapshot showed.
 #[derive(Debug, Default)]

@@ -9,9 +9,9 @@ use odgm_shard_server::cluster::ShardRecord;
 use odgm_shard_server::cluster::zones::SYSTEM_VOTERS;
 use odgm_shard_server::replication::Role;
 
-use crate::health::readiness::Readiness;
 use crate::health::snapshot::{CatchUp, NodeSnapshot, ReplicaSnapshot};
 use crate::membership::restore_status;
+use crate::reports::readiness::Readiness;
 
 /// One condition for a node to be ready.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use odgm_transport::link::Links;
 use odgm_transport::uptime;
 use tokio::time::MissedTickBehavior;
 
-use crate::health::activity::{Activity, INTERVAL};
+use crate::context::activity::{Activity, INTERVAL};
 use crate::peers::messages::NodeRequest;
 use crate::shards::host::ShardHost;
 

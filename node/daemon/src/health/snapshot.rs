@@ -26,12 +26,12 @@ use uuid::Uuid;
 
 use crate::context::NodeContext;
 use crate::disk::salvage;
-use crate::health::readiness::Readiness;
-use crate::health::writes::Writes;
 use crate::member::Failure;
-use crate::membership::system::SYSTEM_GROUP;
+use crate::member::system::SYSTEM_GROUP;
 use crate::peers::messages::OtherCluster;
 use crate::peers::reports::PeerReports;
+use crate::reports::readiness::Readiness;
+use crate::reports::writes::Writes;
 
 /// What a node knows about itself and its cluster.
 #[derive(Debug, Default)]

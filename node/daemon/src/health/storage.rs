@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use odgm_shard_protocol::object::GroupId;
 
 use super::availability::listed;
-use super::report::Problem;
 use super::snapshot::NodeSnapshot;
-use crate::disk::losses::shard_name;
+use crate::directory::losses::shard_name;
 use crate::disk::salvage::{is_only_replica, repair_command};
+use crate::reports::report::Problem;
 
 /// Object ids appear in no problem, because the status is readable without access to the data.
 pub(super) fn problems(node: &NodeSnapshot) -> Vec<Problem> {

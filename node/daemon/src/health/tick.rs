@@ -20,11 +20,11 @@ use super::readiness_log::ReadinessLog;
 use crate::context::NodeContext;
 use crate::disk::storage_health;
 use crate::health::checks;
-use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
 use crate::member::Failure;
 use crate::peers::messages::{self, NodeRequest};
 use crate::peers::reports::ReportSchedule;
+use crate::reports::readiness::Readiness;
 
 /// Interval between rounds on a node without replicas.
 const INTERVAL: Duration = Duration::from_millis(100);

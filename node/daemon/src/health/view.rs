@@ -10,10 +10,11 @@ use odgm_shard_server::cluster::NodeRecord;
 use odgm_storage::composite::{DiskSpaceState, Status};
 
 use super::availability::Availability;
-use super::overview::NodeState;
-use super::report::{NodeReport, Problem};
 use super::snapshot::NodeSnapshot;
-use super::{checks, storage, writes};
+use crate::health::{checks, storage};
+use crate::reports::overview::NodeState;
+use crate::reports::report::{NodeReport, Problem};
+use crate::reports::writes;
 
 /// A view of the cluster. It needs no majority.
 #[derive(Debug)]

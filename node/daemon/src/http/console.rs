@@ -18,7 +18,7 @@ use super::seats::Seat;
 use super::site::Site;
 use crate::clients::access::User;
 use crate::config::DataAccess;
-use crate::health::activity::INTERVALS;
+use crate::context::activity::INTERVALS;
 use crate::health::assembly;
 
 /// The console loads only its own files, and cannot turn text into markup.

@@ -17,7 +17,7 @@ use super::seats::{Kind, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters, Target, parse_parameters};
 use super::{events, lines, single};
-use crate::admin::request::is_change;
+use crate::clients::request::is_change;
 use crate::config::DataAccess;
 
 /// The parameters that make a read of one key a list.

@@ -23,10 +23,10 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::config::{Configuration, ORDINAL};
-use crate::disk::stores::Stores;
-use crate::membership::enrolment::Enrolment;
-use crate::membership::identity::Membership;
-use crate::membership::system::SystemShard;
+use crate::directory::enrolment::Enrolment;
+use crate::directory::identity::Membership;
+use crate::directory::stores::Stores;
+use crate::member::system::SystemShard;
 use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 /// Delay before the next attempt.

@@ -14,7 +14,7 @@ use odgm_shard_server::replication::ShardState;
 use odgm_transport::uptime;
 
 use crate::member::Member;
-use crate::membership::system::SystemShard;
+use crate::member::system::SystemShard;
 use crate::membership::upgrade;
 use crate::peers::messages::hello_all;
 

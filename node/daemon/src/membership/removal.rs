@@ -11,10 +11,10 @@ use std::time::Duration;
 use odgm_transport::link::PeerId;
 use odgm_transport::uptime;
 
-use crate::disk::stores::Stores;
+use crate::directory::installation;
+use crate::directory::stores::Stores;
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
 use crate::member::{Failure, Member};
-use crate::membership::installation;
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

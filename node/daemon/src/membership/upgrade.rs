@@ -12,9 +12,9 @@ use odgm_shard_server::cluster::program::{FORMATS, MARKED_LOCKS};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::{Command, Operation, Upkeep};
 
+use crate::directory::enrolment::Enrolment;
+use crate::member::system::SystemShard;
 use crate::member::{Failure, Member};
-use crate::membership::enrolment::Enrolment;
-use crate::membership::system::SystemShard;
 
 /// Records the formats in use in the data directory, or stops a node that cannot read them. Returns `false` if the
 /// directory is not marked.

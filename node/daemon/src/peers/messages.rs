@@ -18,10 +18,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::consistency::messages::{CheckReply, CheckRequest};
-use crate::disk::losses::Loss;
-use crate::health::applications::Applications;
-use crate::health::report::NodeReport;
+use crate::directory::losses::Loss;
+use crate::peers::check::{CheckReply, CheckRequest};
+use crate::reports::applications::Applications;
+use crate::reports::report::NodeReport;
 
 /// Timeout for a node's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,8 +14,8 @@ use odgm_transport::link::{Class, PeerId, Rpc, RpcError, longest_way};
 use serde::{Deserialize, Serialize};
 
 use crate::member::Member;
-use crate::repartition::progress::Sending;
-use crate::shards::table::RunningReplica;
+use crate::member::table::RunningReplica;
+use crate::reports::progress::Sending;
 
 /// The first byte of a message.
 pub(crate) const FAMILY: u8 = 4;

@@ -14,9 +14,9 @@ use odgm_shard_server::state::Handoff;
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::messages::{Reply, Request, ask, blocking};
-use crate::repartition::progress::Sending;
+use crate::member::table::RunningReplica;
 use crate::repartition::state::Repartitions;
-use crate::shards::table::RunningReplica;
+use crate::reports::progress::Sending;
 
 /// Delay after a round that left nothing to send, so that the next changes share a round.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);

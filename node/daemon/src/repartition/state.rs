@@ -7,8 +7,8 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_transport::Session;
 use tokio::sync::Semaphore;
 
-use super::progress::Progress;
 use crate::member::Member;
+use crate::reports::progress::Progress;
 
 /// Number of old partitions of a node that send a part of their scan at the same time.
 const SCANS: usize = 4;

@@ -14,7 +14,7 @@ use odgm_storage::data::{DataView, Direction, Keyspace};
 use odgm_transport::uptime;
 
 use crate::disk::local::LocalDisk;
-use crate::shards::table::RunningReplica;
+use crate::member::table::RunningReplica;
 
 /// Minimum interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -16,10 +16,10 @@ use tokio::sync::watch;
 
 use crate::config::Storage;
 use crate::consistency::state::Consistency;
-use crate::disk::stores::Stores;
-use crate::health::readiness::Readiness;
+use crate::directory::enrolment::Enrolment;
+use crate::directory::stores::Stores;
 use crate::member::Member;
-use crate::membership::enrolment::Enrolment;
+use crate::reports::readiness::Readiness;
 
 /// The memory that an object uses in addition to its key and value.
 const OBJECT_OVERHEAD_BYTES: u64 = 512;

@@ -11,9 +11,9 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::supervision::WAIT_FOR_OTHERS;
 use tokio_util::sync::CancellationToken;
 
-use crate::health::readiness::Readiness;
+use crate::member::system_requests::ask_system_shard;
 use crate::peers::messages::NodeRequest;
-use crate::peers::system_requests::ask_system_shard;
+use crate::reports::readiness::Readiness;
 use crate::shards::host::ShardHost;
 
 /// Interval between checks of a group's state.

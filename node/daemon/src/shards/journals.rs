@@ -7,7 +7,7 @@ use odgm_shard_server::cluster::{ClusterMap, Replication, formats};
 use odgm_shard_server::supervision::Assigned;
 
 use super::host::ShardHost;
-use crate::disk::stores::Stores;
+use crate::directory::stores::Stores;
 
 /// Switches the running replicas if the formats of `map` are the first to allow it. The data directory must be marked
 /// with these formats.

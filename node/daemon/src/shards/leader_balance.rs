@@ -14,8 +14,8 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 use odgm_transport::uptime;
 
-use super::leadership;
 use crate::member::Member;
+use crate::member::leadership;
 
 /// Interval between checks of the groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

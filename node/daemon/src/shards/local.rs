@@ -21,10 +21,10 @@ use odgm_storage::snapshot::RaftSnapshotStorage;
 use odgm_storage::{Result, log};
 use odgm_transport::timer::BoxFuture;
 
-use crate::disk::losses::Loss;
-use crate::disk::stores::Stores;
+use crate::directory::enrolment::Enrolment;
+use crate::directory::losses::Loss;
+use crate::directory::stores::Stores;
 use crate::member::{Failure, Member};
-use crate::membership::enrolment::Enrolment;
 
 /// The replicas of this node, including that of the system shard.
 pub(crate) struct LocalReplicas {

@@ -14,9 +14,9 @@ use odgm_shard_server::supervision::reconfigure;
 use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
-use super::leadership;
 use crate::member::Member;
-use crate::membership::system::SYSTEM_GROUP;
+use crate::member::leadership;
+use crate::member::system::SYSTEM_GROUP;
 
 /// Retry interval while a group's membership differs from the records.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -10,8 +10,8 @@ use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::supervision::Assigned;
 
 use super::host::{Renewals, ShardHost};
+use crate::member::system_requests::ask_system_shard;
 use crate::peers::messages::NodeRequest;
-use crate::peers::system_requests::ask_system_shard;
 
 /// How long a replica waits for the system shard.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,14 +15,14 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::uptime;
 use tokio_util::sync::CancellationToken;
 
+use crate::directory::identity::Membership;
+use crate::directory::{abandoned_records, succession};
 use crate::member::Failure;
-use crate::membership::identity::Membership;
-use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::membership::{abandoned_records, succession};
+use crate::member::system::{SYSTEM_GROUP, SystemShard};
+use crate::member::system_requests::ask_system_shard;
+use crate::member::table::RunningReplica;
 use crate::peers::messages::NodeRequest;
-use crate::peers::system_requests::ask_system_shard;
 use crate::shards::host::ShardHost;
-use crate::shards::table::RunningReplica;
 
 /// How long a starting node waits for the first comparison with the other nodes.
 const FIRST_COMPARISON: Duration = Duration::from_millis(300);

@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::{incomplete, journals, reconfigure, renumbered, restore};
-use crate::admin;
 use crate::config::Storage;
+use crate::member::table::RunningReplica;
 use crate::process::pressure::pressure;
+use crate::shards::admin;
 use crate::shards::host::ShardHost;
-use crate::shards::table::RunningReplica;
 
 /// The start of a replica is logged if it takes this long.
 const SLOW_START: Duration = Duration::from_secs(5);
@@ -189,7 +189,7 @@ pub(super) async fn start(
         stop: stop.clone(),
         tasks: Mutex::default(),
     });
-    let mut tasks = vec![tokio::spawn(admin::shards::serve(host.clone(), running.clone(), stop.clone()))];
+    let mut tasks = vec![tokio::spawn(admin::serve(host.clone(), running.clone(), stop.clone()))];
     tasks.push(tokio::spawn(odgm_shard_server::start::capture(&running.object, inbox, stop.clone())));
     if let Some(raft) = running.replica.raft.clone() {
         if incomplete {

@@ -11,10 +11,10 @@ use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
 use odgm_transport::link::PeerId;
 
+use crate::member::system_requests::ask_system_shard;
+use crate::member::table::RunningReplica;
 use crate::peers::messages::{NodeReply, NodeRequest};
-use crate::peers::system_requests::ask_system_shard;
 use crate::shards::host::ShardHost;
-use crate::shards::table::RunningReplica;
 
 /// Requests that the records keep the old replica when they assign a new replica of the same group to this
 /// node. A node cannot run both.

@@ -14,7 +14,7 @@ use odgm_shard_server::{Error, Result};
 use odgm_storage::composite::is_damage;
 use odgm_storage::doctor::{Contents, Doctor, Finding, Part, Remedy, Report, Severity};
 
-use crate::membership::identity::{self, Identity};
+use crate::directory::identity::{self, Identity};
 
 /// Checks the data directory of a stopped node, which `doctor` has locked. Changes nothing.
 ///

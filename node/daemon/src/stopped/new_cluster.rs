@@ -26,10 +26,10 @@ use uuid::Uuid;
 
 use super::StoppedNode;
 use super::damage::{self, check_owner, stored};
-use crate::disk::losses::Loss;
-use crate::disk::stores::RESTORED;
-use crate::membership::identity::{Identity, Membership};
-use crate::membership::{installation, succession};
+use crate::directory::identity::{Identity, Membership};
+use crate::directory::losses::Loss;
+use crate::directory::stores::RESTORED;
+use crate::directory::{installation, succession};
 
 impl StoppedNode {
     /// Checks that [`StoppedNode::recover`] may run.

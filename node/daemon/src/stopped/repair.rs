@@ -21,9 +21,9 @@ use uuid::Uuid;
 
 use super::damage::{self, assigned_to, check_owner, read_contents, read_records, stored};
 use crate::config::Storage;
-use crate::disk::losses::{Loss, Losses, shard_name};
+use crate::directory::identity::Identity;
+use crate::directory::losses::{Loss, Losses, shard_name};
 use crate::disk::salvage::is_only_replica;
-use crate::membership::identity::Identity;
 
 /// The result of a repair.
 #[derive(Debug, Default)]

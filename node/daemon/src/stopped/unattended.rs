@@ -9,9 +9,9 @@ use odgm_storage::composite::is_damage;
 
 use super::repair::repair;
 use crate::config::{Configuration, Salvage};
-use crate::disk::attempt::Attempt;
+use crate::directory::attempt::Attempt;
+use crate::directory::stores::Stores;
 use crate::disk::salvage::{WANTED, repair_command};
-use crate::disk::stores::Stores;
 
 /// The directory for the temporary files of a repair.
 const SCRATCH: &str = "scratch";

@@ -148,7 +148,7 @@ fn the_tests_of_every_crate_select_the_same_features_of_libraries() {
 
 #[test]
 fn components_get_their_own_handles_instead_of_the_whole_node() {
-    let allowed = ["context.rs", "node.rs", "peers/handler.rs", "http/site.rs", "admin/health.rs", "health/"];
+    let allowed = ["context.rs", "node.rs", "node/", "http/site.rs", "health/"];
     for (path, text) in sources("node/daemon/src") {
         let is_allowed = allowed.iter().any(|start| path.starts_with(&format!("node/daemon/src/{start}")));
         assert!(is_allowed || !text.contains("NodeContext"), "{path}");

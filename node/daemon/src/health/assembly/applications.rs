@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::own::READ_TIMEOUT;
 use crate::context::NodeContext;
-use crate::health::activity::INTERVAL;
-use crate::health::applications::{Applications, Inventory, SlowRequest};
-use crate::health::writes::RATE_INTERVALS;
+use crate::context::activity::INTERVAL;
 use crate::peers::messages::{NodeReply, NodeRequest};
+use crate::reports::applications::{Applications, Inventory, SlowRequest};
+use crate::reports::writes::RATE_INTERVALS;
 
 /// Length at which the key of a slow request is truncated.
 const PATH_CHARS: usize = 300;

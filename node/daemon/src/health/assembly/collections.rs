@@ -6,9 +6,9 @@ use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::ShardRecord;
 use serde_json::json;
 
-use crate::health::overview::{CollectionOverview, ReplicaOverview, ReplicaRole, ShardOverview};
-use crate::health::report::ReplicaState;
 use crate::health::view::ClusterView;
+use crate::reports::overview::{CollectionOverview, ReplicaOverview, ReplicaRole, ShardOverview};
+use crate::reports::report::ReplicaState;
 
 /// The reported replicas of one shard.
 type Replicas<'a> = BTreeMap<NodeId, &'a ReplicaState>;

@@ -7,11 +7,11 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::Role;
 
 use crate::context::NodeContext;
-use crate::health::report::{NodeReport, ReplicaState, Resources};
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
+use crate::member::table::RunningReplica;
 use crate::process::usage;
-use crate::shards::table::RunningReplica;
+use crate::reports::report::{NodeReport, ReplicaState, Resources};
 
 /// After this time the report is sent without the replicas, whose sizes are read from the disk.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(700);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
+use crate::reports::readiness::Readiness;
 
 /// How long to wait after startup for other nodes to report their readiness. A node that is waiting for a
 /// cluster never reports.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 
-use crate::health::readiness::Readiness;
 use crate::health::snapshot::fixture::{Change, DATA, ready_node};
 use crate::health::snapshot::{CatchUp, NodeSnapshot};
 use crate::member::Failure;
+use crate::reports::readiness::Readiness;
 
 const STATES: [Readiness; 3] = [Readiness::Starting, Readiness::Ready, Readiness::NoLongerReady];
 

@@ -7,8 +7,8 @@ use metrics::gauge;
 use odgm_shard_protocol::quantity::Size;
 use odgm_shard_server::state::census::Census;
 
-use crate::health::applications::Inventory;
 use crate::health::snapshot::NodeSnapshot;
+use crate::reports::applications::Inventory;
 
 pub(super) fn set_from_snapshot(node: &NodeSnapshot) {
     for (name, collection) in &node.records.collections {

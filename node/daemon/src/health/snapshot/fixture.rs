@@ -11,8 +11,8 @@ use odgm_shard_server::replication::Role;
 use uuid::Uuid;
 
 use super::{CatchUp, NodeSnapshot, ReplicaSnapshot};
-use crate::health::readiness::Readiness;
 use crate::peers::reports::PeerReports;
+use crate::reports::readiness::Readiness;
 
 /// The group of `x/0`, the only data shard.
 pub(crate) const DATA: GroupId = GroupId(1);

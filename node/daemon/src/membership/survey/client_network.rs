@@ -22,7 +22,7 @@ use super::copies::{Answer, Process, Quorum};
 use super::known::Survey;
 use super::query::{self, key};
 use super::rank::Rank;
-use crate::membership::succession::supersedes;
+use crate::directory::succession::supersedes;
 
 /// Timeout for a node's reply.
 const ASK_TIMEOUT: Duration = Duration::from_millis(800);

@@ -6,8 +6,8 @@ use uuid::Uuid;
 use super::copies::Decision;
 use super::known::Survey;
 use super::verdict::Verdict;
+use crate::directory::succession;
 use crate::member::Failure;
-use crate::membership::succession;
 
 pub(super) async fn enforce(survey: &Survey, verdict: &Verdict) {
     let (cluster, root) = (survey.member.links.cluster(), &survey.member.config.cluster.root);

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::lineage::Lineage;
 use crate::clients::endpoint::ClientEndpoint;
-use crate::disk::stores::Stores;
+use crate::directory::stores::Stores;
 use crate::member::Member;
 use crate::peers::messages::OtherCluster;
 

@@ -14,7 +14,7 @@ use odgm_storage::disk::Disk;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::membership::identity::replace_file;
+use crate::directory::identity::replace_file;
 
 const FILE: &str = "lineage";
 /// Maximum number of ancestors recorded for a directory.

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::membership::succession::supersedes;
+use crate::directory::succession::supersedes;
 
 /// Ages that differ by less than this many milliseconds are considered equal.
 const SAME_AGE_MS: u64 = 2_000;

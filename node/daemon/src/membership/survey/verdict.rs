@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::copies::{self, Answer, Decision, Process};
 use super::rank::Rank;
-use crate::membership::succession::supersedes;
+use crate::directory::succession::supersedes;
 
 /// This process, as it is compared with those on the client network.
 #[derive(Debug, Clone)]
@@ -100,7 +100,7 @@ mod tests {
 
     use super::super::copies::Quorum;
     use super::*;
-    use crate::membership::succession::successor;
+    use crate::directory::succession::successor;
 
     #[test]
     fn the_most_serious_finding_decides() {

@@ -9,7 +9,7 @@ use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, Replication, Shar
 use odgm_shard_server::state::Mode;
 
 use crate::repartition::messages::ReplicaProgress;
-use crate::repartition::progress::Progress;
+use crate::reports::progress::Progress;
 
 /// `Err` if the phase is not complete, with the reason unless it is making progress.
 type Checked = Result<(), Option<String>>;

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tracing::field::display;
 use uuid::Uuid;
 
-use crate::admin::yaml_limits;
 use crate::clients::endpoint::refuse;
+use crate::clients::yaml_limits;
 use crate::config::Document;
 
 /// A parsed request.

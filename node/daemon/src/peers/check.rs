@@ -5,7 +5,7 @@ use odgm_shard_server::state::Position;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::report::Report;
+use crate::reports::consistency::Report;
 
 /// How much CPU time a digest may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,10 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::traffic::Interval;
 use odgm_storage::unpoisoned::Unpoisoned;
 
-use super::mirrors::Mirror;
-use super::report::WriteTotals;
-use super::timeline::Timeline;
-use super::writes::RecentWrites;
+use crate::reports::mirrors::Mirror;
+use crate::reports::report::WriteTotals;
+use crate::reports::timeline::Timeline;
+use crate::reports::writes::RecentWrites;
 
 /// The length of an interval.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::membership::identity::{Identity, Membership};
+use crate::directory::identity::{Identity, Membership};
 
 /// The membership, and the file that holds it.
 #[derive(Debug)]

@@ -68,7 +68,7 @@ pub(crate) async fn transfer_leadership(
 
 /// Skips the random part of the election timeout when the leader's node has disappeared from the cluster
 /// session. Lease and pre-vote still apply.
-pub(super) async fn campaign_if_leader_is_gone(member: &Member, raft: &RaftShard<CoreRuntime>) {
+pub(crate) async fn campaign_if_leader_is_gone(member: &Member, raft: &RaftShard<CoreRuntime>) {
     let status = raft.status().borrow().clone();
     let Some(serving) = status.serving else { return };
     let gone = serving != member.node && !member.links.peers().keys().any(|peer| peer.0 == serving.0);

@@ -17,9 +17,9 @@ use crate::admin::losses;
 use crate::clients::port::discovery;
 use crate::context::NodeContext;
 use crate::health::assembly;
+use crate::member::system_requests;
 use crate::membership::bootstrap;
 use crate::peers::messages::{self, Hello, NodeReply, NodeRequest};
-use crate::peers::system_requests;
 use crate::{consistency, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.

@@ -6,19 +6,17 @@ use std::sync::Arc;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::containment::{contain, contain_future};
 use odgm_transport::KeyExpr;
-use odgm_transport::session::Query;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::collections;
-use super::nodes::{ListedNode, describe_cluster};
-use super::request::{self, AdminRequest, respond};
+use crate::admin::nodes::{ListedNode, describe_cluster};
+use crate::admin::{collections, health_key};
+use crate::clients::request::{self, AdminRequest, respond};
 use crate::context::NodeContext;
 use crate::health::assembly;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
-use crate::member::Member;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;
@@ -27,20 +25,11 @@ const OVERVIEWS: usize = 16;
 /// Number of intervals of traffic in an overview.
 const INTERVALS: usize = 5;
 
-fn key(member: &Member) -> String {
-    format!("{}/@admin/health", member.config.cluster.root)
-}
-
-/// Whether [`serve`] answers this query.
-pub(super) fn answers(member: &Member, query: &Query) -> bool {
-    query.key.as_str() == key(member)
-}
-
 /// Serves until the node stops.
 pub(crate) async fn serve(context: Arc<NodeContext>) {
     let (sender, mut queries) = mpsc::channel(QUEUE);
     let handler = request::queueing(sender);
-    let declared = KeyExpr::try_from(key(&context.member))
+    let declared = KeyExpr::try_from(health_key(&context.member))
         .map_err(|error| error.to_string())
         .and_then(|key| context.host.client.serve(&key, true, handler).map_err(|error| error.to_string()));
     if let Err(error) = &declared {
@@ -49,7 +38,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
     let mut overviews = JoinSet::new();
     while let Some(Some(query)) = context.member.stop.run_until_cancelled(queries.recv()).await {
         // Wildcard queries are rejected by the node that serves the system shard.
-        if !answers(&context.member, &query) {
+        if query.key.as_str() != health_key(&context.member) {
             continue;
         }
         match contain(|| AdminRequest::parse(&context.member.config.cluster.root, &query)).flatten() {

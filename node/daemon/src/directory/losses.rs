@@ -14,7 +14,7 @@ use odgm_storage::{Error, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::membership::identity::replace_file;
+use crate::directory::identity::replace_file;
 
 const DIRECTORY: &str = "losses";
 /// The ranges of a loss beyond this number are merged into one.

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::consistency::compare::compare;
-use crate::consistency::messages::Pace;
-use crate::consistency::report::Report;
 use crate::consistency::state::Consistency;
+use crate::peers::check::Pace;
+use crate::reports::consistency::Report;
 
 /// How long a request with an id waits for the report.
 const REPLY_WAIT: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ const MAX_RUNNING: usize = 16;
 const MAX_RID_BYTES: usize = 256;
 
 /// Starts a check of a group, or resumes waiting for the check with this request id.
-pub(super) async fn check(
+pub(crate) async fn check(
     checks: &Arc<Consistency>,
     group: GroupId,
     rid: Option<&str>,

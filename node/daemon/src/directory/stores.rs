@@ -22,8 +22,8 @@ use odgm_storage::log::AppendOnlyLogStorage;
 use super::attempt::Attempt;
 use super::losses::Losses;
 use crate::config::{Configuration, LogBackend, MemoryLimit};
-use crate::membership::identity::Identity;
-use crate::membership::{installation, succession};
+use crate::directory::identity::Identity;
+use crate::directory::{installation, succession};
 
 /// The marker file with which an operator indicates that the data directory was restored from an earlier
 /// copy.

@@ -16,14 +16,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::admin::check::check;
-use crate::admin::request::{self, AdminRequest};
-use crate::health::status;
+use crate::clients::request::{self, AdminRequest};
+use crate::member::leadership;
+use crate::member::system_requests::ask_system_shard;
+use crate::member::table::RunningReplica;
 use crate::peers::messages::NodeRequest;
-use crate::peers::system_requests::ask_system_shard;
+use crate::shards::check::check;
 use crate::shards::host::ShardHost;
-use crate::shards::leadership;
-use crate::shards::table::RunningReplica;
+use crate::shards::status;
 
 const QUEUE: usize = 16;
 /// Maximum number of snapshot bytes in one reply.

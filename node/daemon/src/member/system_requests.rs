@@ -9,7 +9,7 @@ use odgm_transport::link::{PeerId, RpcError};
 use uuid::Uuid;
 
 use crate::member::Member;
-use crate::membership::system::{ChangeError, SystemShard};
+use crate::member::system::{ChangeError, SystemShard};
 use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Sends a request to the node that serves the system shard, which may be this one.
@@ -25,7 +25,7 @@ pub(crate) async fn ask_system_shard(member: &Member, request: NodeRequest) -> R
     if reply == NodeReply::Done { Ok(()) } else { Err(RpcError::Malformed) }
 }
 
-pub(super) async fn answer(member: &Member, from: NodeId, request: NodeRequest) -> NodeReply {
+pub(crate) async fn answer(member: &Member, from: NodeId, request: NodeRequest) -> NodeReply {
     let Some(system) = member.system().filter(|system| system.serves()) else {
         return NodeReply::Refused("this node does not serve the system shard".into());
     };

@@ -20,7 +20,7 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     /// Returns whether damage in a group is worth a restart.
-    pub(super) fn is_due(&self, group: GroupId, uptime: Duration) -> bool {
+    pub(crate) fn is_due(&self, group: GroupId, uptime: Duration) -> bool {
         !self.failed.contains(&group) && (!self.replaced.contains(&group) || uptime >= LEAST_UPTIME)
     }
 }

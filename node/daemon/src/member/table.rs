@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Storage;
-use crate::repartition::progress::Sending;
+use crate::reports::progress::Sending;
 
 /// The history that a partition keeps while the disk is nearly full.
 const TRIMMED_HISTORY_BYTES: u64 = 1 << 20;

@@ -11,10 +11,10 @@ use odgm_shard_server::replication::{MaintainedBy, Role};
 use odgm_shard_server::state::census::Census;
 use odgm_storage::unpoisoned::Unpoisoned;
 
-use super::applications::Inventory;
-use super::mirrors;
 use crate::member::Member;
-use crate::shards::table::RunningReplica;
+use crate::member::table::RunningReplica;
+use crate::reports::applications::Inventory;
+use crate::reports::mirrors;
 
 /// The number of objects that each step of a census may read in all partitions, and at least in each.
 const OBJECTS: usize = 10_000;

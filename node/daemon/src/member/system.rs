@@ -17,8 +17,8 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::disk::stores::Stores;
-use crate::membership::identity::Membership;
+use crate::directory::identity::Membership;
+use crate::directory::stores::Stores;
 
 /// The group of the system shard.
 pub(crate) const SYSTEM_GROUP: GroupId = GroupId::SYSTEM;
