@@ -230,6 +230,11 @@ impl ZenohSession {
         self.links.hold_while(condition);
     }
 
+    /// Releases the [held](ZenohSession::hold_peers_while) connections if the condition has become false.
+    pub fn check_held_peers(&self) {
+        self.links.check_held();
+    }
+
     /// Connects to an additional endpoint as soon as it is listening, and reconnects whenever the connection
     /// is lost.
     pub async fn dial(&self, endpoint: String) {

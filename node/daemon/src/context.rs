@@ -65,7 +65,7 @@ impl NodeContext {
             state: DiskState::default(),
             budget: budget.clone(),
             raft_router: RaftRouter::new(member.links.clone()),
-            mst_router: MstRouter::new(member.links.clone()),
+            mst_router: MstRouter::with_liveness(member.liveness.clone()),
         });
         let factory = ShardFactory {
             node: member.node,

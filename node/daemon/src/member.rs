@@ -9,16 +9,16 @@ pub(crate) mod system_requests;
 pub(crate) mod table;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::program::{FORMATS, Program};
 use odgm_shard_server::cluster::{ClusterMap, formats};
+use odgm_shard_server::liveness::Liveness;
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::supervision::{Condition, Supervisor};
-use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,6 @@ use crate::config::{Configuration, Upgrade};
 use crate::member::system::{SYSTEM_GROUP, SystemShard};
 use crate::member::table::Shards;
 use crate::peers::messages::ReplicaReport;
-use crate::peers::reports::PeerReports;
 
 /// This node, from before it joins a cluster until it stops.
 #[derive(Debug)]
@@ -41,8 +40,7 @@ pub(crate) struct Member {
     pub(crate) session_id: String,
     pub(crate) system: OnceLock<Arc<SystemShard>>,
     pub(crate) shards: Shards,
-    /// Copied on write, so that a snapshot shares the table.
-    reports: Mutex<Arc<PeerReports>>,
+    pub(crate) liveness: Arc<Liveness>,
     /// Whether this node was removed from its cluster. It keeps running until no group needs it.
     pub(crate) was_removed: AtomicBool,
     /// Whether the node stops only to start again with a rebuilt replica of the system shard.
@@ -55,6 +53,8 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new(config: Configuration, links: Arc<Links>, session_id: String) -> Self {
+        let liveness = Liveness::new(links.clone());
+        liveness.update(|own| own.session = Some(session_id.clone()));
         Member {
             config,
             node: NodeId(links.me().0),
@@ -62,7 +62,7 @@ impl Member {
             session_id,
             system: OnceLock::new(),
             shards: Shards::default(),
-            reports: Mutex::default(),
+            liveness,
             was_removed: AtomicBool::new(false),
             needs_restart: AtomicBool::new(false),
             stop: CancellationToken::new(),
@@ -86,16 +86,6 @@ impl Member {
     pub(crate) fn program(&self) -> Program {
         let manual = (self.config.cluster.upgrade == Upgrade::Manual).then_some(FORMATS);
         formats::hold(&self.records(), Program { manual, ..Program::this() })
-    }
-
-    /// Returns the last reports of the nodes.
-    pub(crate) fn reports(&self) -> Arc<PeerReports> {
-        self.reports.lock().unpoisoned().clone()
-    }
-
-    /// Changes the table of reports.
-    pub(crate) fn update_reports(&self, update: impl FnOnce(&mut PeerReports)) {
-        update(Arc::make_mut(&mut self.reports.lock().unpoisoned()));
     }
 
     /// Returns the local Raft replica of a group.
@@ -128,7 +118,7 @@ impl Member {
     /// to the reports of the nodes.
     pub(crate) fn server_of(&self, group: GroupId) -> Option<NodeId> {
         let here = self.shards.get(group).and_then(|running| running.serving());
-        here.or_else(|| self.reports().server(group, self.now()))
+        here.or_else(|| self.liveness.statuses().server(group))
     }
 
     /// Returns the node's uptime.

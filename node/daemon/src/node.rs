@@ -46,7 +46,7 @@ use crate::member::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::survey::presence::Presence;
 use crate::membership::{bootstrap, names};
 use crate::membership::{removal, survey};
-use crate::peers::silence;
+use crate::peers::connections;
 use crate::process::tasks::Tasks;
 use crate::repartition;
 use crate::reports::readiness::Readiness;
@@ -161,7 +161,8 @@ impl Node {
         tasks.spawn(tick::run(context.clone(), is_announced.clone()));
         spawn_monitors(&context, &tasks, presence);
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
-        let reopening = silence::watch(context.member.links.clone(), nodes, silence::INTERVAL);
+        let reopening =
+            connections::follow(context.member.links.clone(), context.member.liveness.clone(), nodes);
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(reopening));
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));

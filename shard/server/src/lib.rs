@@ -13,6 +13,8 @@ pub mod cluster;
 pub mod codec;
 pub mod containment;
 pub mod error;
+#[doc(hidden)]
+pub mod liveness;
 pub mod ntp;
 pub mod planted;
 pub mod repartition;

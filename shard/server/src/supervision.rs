@@ -9,18 +9,20 @@ mod condition;
 mod host;
 mod incomplete;
 mod messages;
+mod probe;
 mod reconfigure;
 mod repair;
 mod restore;
 mod supervisor;
 mod transfer;
-mod vitals;
 mod watch;
 
 pub use condition::Condition;
 pub use host::{Assigned, Disposal, Host, Readable, ReplicaFiles};
 pub use incomplete::WAIT_FOR_OTHERS;
-pub use messages::{NODE_MESSAGE, Request};
+pub use messages::Request;
 pub use reconfigure::reconfigure;
 pub use supervisor::{Claim, Supervisor};
 pub use transfer::{successors, transfer};
+
+pub use crate::liveness::NODE_MESSAGE;

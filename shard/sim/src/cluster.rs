@@ -10,7 +10,7 @@ use odgm_shard_server::replication::Role;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::AsyncRuntime;
 
-use super::disk_watch::DiskWatch;
+use super::disk_watch;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
 use super::node::{Node, Power};
@@ -127,7 +127,6 @@ impl Cluster {
     /// Restarts failed nodes and records the serving replicas until the simulation ends.
     async fn supervise(self: Arc<Self>) {
         let mut rounds = 0_u64;
-        let mut disks = DiskWatch::default();
         loop {
             SimulatedRuntime::sleep(POLL_INTERVAL).await;
             rounds += 1;
@@ -142,7 +141,7 @@ impl Cluster {
                 state.nodes.values().filter_map(|node| node.process.as_ref()).for_each(|p| p.probe());
             }
             if rounds.is_multiple_of(25) {
-                disks.check(&state.nodes);
+                disk_watch::check(&state.nodes);
             }
             let armed = state.armed.clone();
             for (node, (call, kind)) in armed {

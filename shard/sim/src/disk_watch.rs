@@ -1,7 +1,6 @@
 //! Runs the disk policy of the nodes on the simulated disks.
 //!
-//! Simulated logs and values are about a thousandth of the real ones, so a KiB of a simulated disk counts as a MiB. A
-//! node knows the reports that its connected peers made at the previous check.
+//! Simulated logs and values are about a thousandth of the real ones, so a KiB of a simulated disk counts as a MiB.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,39 +17,34 @@ use super::replica::Factory;
 
 const SCALE: u64 = 1024;
 
-/// The last report of each node.
-#[derive(Debug, Default)]
-pub(super) struct DiskWatch(BTreeMap<u64, DiskReport>);
-
-impl DiskWatch {
-    /// Measures the disk of every running node and applies the policy.
-    pub(super) fn check(&mut self, nodes: &BTreeMap<u64, Node>) {
-        let reports = self.0.clone();
-        for node in nodes.values() {
-            let Some(process) = node.process.as_ref().filter(|process| !process.life.is_frozen()) else {
-                continue;
-            };
-            let Some((log, factory)) = process.log.as_ref().zip(process.factory.as_ref()) else { continue };
-            let report = |node: u64| reports.get(&node).copied().unwrap_or_default();
-            let free = node.disk.free_bytes(Path::new("/")).unwrap_or(u64::MAX);
-            let measured = DiskMeasurement {
-                reported: Space { bytes: free.saturating_mul(SCALE), ..Space::UNLIMITED },
-                log: log.space(),
-                snapshot_copies: 1,
-                was_low: report(node.id).is_low,
-                ..DiskMeasurement::default()
-            };
-            let peers = factory.raft_router.links().peers().into_keys();
-            let policy = DiskPolicy::decide(&DiskFacts {
-                node: NodeId(node.id),
-                measured,
-                is_behind: !factory.raft_router.room().behind().is_empty(),
-                refused_value: process.budget.lacked_room(),
-                peers: peers.map(|peer| (NodeId(peer.0), report(peer.0))).collect(),
-            });
-            self.0.insert(node.id, policy.report);
-            process.life.enter(|| apply(policy, process, factory));
-        }
+/// Measures the disk of every running node and applies the policy.
+pub(super) fn check(nodes: &BTreeMap<u64, Node>) {
+    for node in nodes.values() {
+        let Some(process) = node.process.as_ref().filter(|process| !process.life.is_frozen()) else {
+            continue;
+        };
+        let Some((log, factory)) = process.log.as_ref().zip(process.factory.as_ref()) else { continue };
+        let Some(liveness) = &process.liveness else { continue };
+        let report = |node: u64| DiskReport::of(NodeId(node), &liveness.statuses());
+        let behind = factory.raft_router.room().behind();
+        let free = node.disk.free_bytes(Path::new("/")).unwrap_or(u64::MAX);
+        let measured = DiskMeasurement {
+            reported: Space { bytes: free.saturating_mul(SCALE), ..Space::UNLIMITED },
+            log: log.space(),
+            snapshot_copies: 1,
+            was_low: report(node.id).is_low,
+            ..DiskMeasurement::default()
+        };
+        let peers = factory.raft_router.links().peers().into_keys();
+        let policy = DiskPolicy::decide(&DiskFacts {
+            node: NodeId(node.id),
+            measured,
+            is_behind: !behind.is_empty(),
+            refused_value: process.budget.lacked_room(),
+            peers: peers.map(|peer| (NodeId(peer.0), report(peer.0))).collect(),
+        });
+        process.life.enter(|| liveness.update(|own| policy.describe(behind, own)));
+        process.life.enter(|| apply(policy, process, factory));
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::Result;
+use odgm_shard_server::liveness::Liveness;
 use odgm_shard_server::planted::{Bug, planted};
 use odgm_shard_server::replication::Role;
 use odgm_shard_server::replication::mst::{MST_MESSAGE, MstRouter};
@@ -43,7 +44,7 @@ const IDLE: Duration = Duration::from_millis(100);
 pub(crate) struct Process {
     pub(crate) life: Arc<Life>,
     pub(crate) log: Option<Arc<AppendLog>>,
-    links: Option<Arc<Links>>,
+    pub(super) liveness: Option<Arc<Liveness>>,
     pub(super) factory: Option<Arc<Factory>>,
     pub(super) budget: Arc<Budget>,
     pub(crate) volume: Option<Arc<VolumeGuard>>,
@@ -138,7 +139,7 @@ impl Node {
         let mut process = Process {
             life: life.clone(),
             log: None,
-            links: None,
+            liveness: None,
             factory: None,
             volume: None,
             budget: Budget::new(8 << 20),
@@ -179,10 +180,11 @@ impl Node {
         let front: Arc<dyn Session> = around.front.session(&name(self.id));
         let options = LinkOptions::new("sim", PeerId(self.id), name(self.id), world::random() >> 1);
         let links = Links::open(cluster, timer, options)?;
+        let liveness = Liveness::new(links.clone());
         let factory = Arc::new(Factory {
             node: NodeId(self.id),
             raft_router: RaftRouter::new(links.clone()),
-            mst_router: MstRouter::new(links.clone()),
+            mst_router: MstRouter::with_liveness(liveness.clone()),
             raft: self.raft_options(&around.plan),
             writes: write_options(),
         });
@@ -213,9 +215,16 @@ impl Node {
             resumed: Notify::new(),
         });
         let supervisor = Supervisor::new(replicas.clone(), files, guard.clone(), &factory);
-        links.serve(dispatch(Arc::downgrade(&factory), Arc::downgrade(&guard), Arc::downgrade(&supervisor)));
+        links.serve(dispatch(
+            Arc::downgrade(&liveness),
+            Arc::downgrade(&factory),
+            Arc::downgrade(&guard),
+            Arc::downgrade(&supervisor),
+        ));
         life::spawn(Life::current(), Box::pin(replicas.run(supervisor, guard.clone())));
-        (process.links, process.factory, process.volume) = (Some(links), Some(factory), Some(guard));
+        process.liveness = Some(liveness);
+        process.factory = Some(factory);
+        process.volume = Some(guard);
         Ok(())
     }
 
@@ -312,12 +321,14 @@ async fn commit(log: Arc<AppendLog>, wake: Arc<Notify>, delay: Arc<AtomicU64>) {
 
 /// Returns the handler for the messages of the current process.
 fn dispatch(
+    liveness: Weak<Liveness>,
     factory: Weak<Factory>,
     volume: Weak<VolumeGuard>,
     supervisor: Weak<Supervisor>,
 ) -> IncomingHandler {
     let deliver = move |incoming: Incoming| {
         let incoming = volume.upgrade()?.admit(incoming)?;
+        let incoming = liveness.upgrade()?.receive(incoming)?;
         match (Request::decode(&incoming.payload), incoming.payload.first()) {
             (Some(request), _) => {
                 drop(SimulatedRuntime::spawn(supervisor.upgrade()?.answer(request, incoming)))

@@ -310,6 +310,14 @@ async fn a_follower_routes_nothing_to_a_new_peer_while_its_leader_holds_peers() 
     let until = std::time::Instant::now() + Duration::from_secs(2);
     let holds = move || std::time::Instant::now() < until;
     own.hold_peers_while(holds);
+    let leader = own.clone();
+    tokio::spawn(async move {
+        // The first check finds that the condition still holds.
+        for at in [until - Duration::from_secs(1), until] {
+            tokio::time::sleep_until(at.into()).await;
+            leader.check_held_peers();
+        }
+    });
 
     let peer = session("b1", &other, Some(&clients)).await;
     let _peer = serve(&peer, "peer");

@@ -125,7 +125,7 @@ fn reply(admin: &Admin, system: &SystemShard, name: &str, changed: Changed) -> R
 /// Whether a serving node is known for all shards of a collection; [`has_deleted_shards`] needs to know them.
 fn is_served(admin: &Admin, map: &ClusterMap, name: &str) -> bool {
     let mut shards = map.shards().filter(|(collection, ..)| collection.as_str() == name);
-    shards.all(|(.., shard)| admin.member.reports().server(shard.group, admin.member.now()).is_some())
+    shards.all(|(.., shard)| admin.member.liveness.statuses().server(shard.group).is_some())
 }
 
 /// Whether any shard that is no longer in the records is still being served.
@@ -133,7 +133,7 @@ fn has_deleted_shards(admin: &Admin, system: &SystemShard) -> bool {
     let map = system.map().borrow().clone();
     let wanted: BTreeSet<GroupId> = map.placed().map(|placed| placed.shard.group).collect();
     let here = admin.member.shards.all().into_iter().map(|(group, _)| group);
-    let mut known = here.chain(admin.member.reports().served_groups(admin.member.now()));
+    let mut known = here.chain(admin.member.liveness.statuses().served_groups());
     known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
 }
 

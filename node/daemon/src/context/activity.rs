@@ -1,10 +1,9 @@
-//! The recent requests and events of this node, and the round trips to the others.
+//! The recent requests and events of this node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::traffic::Interval;
 use odgm_storage::unpoisoned::Unpoisoned;
 
@@ -26,7 +25,6 @@ pub(crate) struct Activity {
     pub(crate) timeline: Mutex<Timeline>,
     /// The syncs that run inside this node, by collection and prefix.
     pub(crate) syncs: Mutex<BTreeMap<(String, Option<String>), Mirror>>,
-    pub(crate) round_trips: Mutex<BTreeMap<NodeId, Duration>>,
     /// Held while the replicas are read for a report or a scrape, so that a hanging disk blocks only one thread.
     pub(crate) reading: Arc<tokio::sync::Mutex<()>>,
 }

@@ -9,7 +9,7 @@ use metrics::gauge;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::BOUNDED_COMMANDS;
-use odgm_shard_server::replication::{DiskFacts, DiskPolicy, Reclaim, Role, memory_policy};
+use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, Reclaim, Role, memory_policy};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_transport::uptime;
 use tokio::sync::watch;
@@ -17,8 +17,6 @@ use tokio::time::Instant;
 
 use crate::disk::local::LocalDisk;
 use crate::member::leadership;
-use crate::peers::messages::{self, Behind, NodeRequest};
-use crate::peers::reports::ReportSchedule;
 
 /// Interval between disk measurements. The request budget bounds how much clients can write in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,7 +37,7 @@ pub(crate) async fn watch(disk: Arc<LocalDisk>) {
 
 async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
     let mut pause = Duration::ZERO;
-    let (mut logged, mut reports) = (DiskMeasurement::default(), ReportSchedule::default());
+    let mut logged = DiskMeasurement::default();
     let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
     while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
         let memory = disk.stores.storage.memory().measure();
@@ -61,16 +59,12 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
             measured,
             is_behind: !behind.is_empty(),
             refused_value: disk.budget.lacked_room(),
-            peers: peers.map(|peer| (peer, disk.member.reports().disk(peer, disk.member.now()))).collect(),
+            peers: peers.map(|peer| (peer, DiskReport::of(peer, &disk.member.liveness.statuses()))).collect(),
         });
         apply(disk, &policy, &measured);
         update_metrics(&measured);
         log_change(disk, &std::mem::replace(&mut logged, measured), &measured);
-        if let Some(report) = reports.due(policy.report, disk.member.now()) {
-            let behind = Behind { groups: behind, snapshot_bytes: policy.allowance.snapshot_bytes };
-            let behind = report.is_behind.then_some(behind);
-            messages::broadcast(&disk.member.links, &NodeRequest::DiskSpace { low: report.is_low, behind });
-        }
+        disk.member.liveness.update(|own| policy.describe(behind, own));
         // Skip this unless needed, because there may be thousands of shards.
         if refuses || policy.has_low_peers() {
             refuses = refuse_adds(disk, &policy);

@@ -4,14 +4,12 @@ pub(crate) mod applications;
 mod collections;
 pub(crate) mod own;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::traffic::{Interval, Latencies};
-use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 
 use crate::context::NodeContext;
@@ -35,30 +33,29 @@ pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Ov
     let members = others.into_iter().flatten().filter(|(id, _)| view.node.records.nodes.contains_key(id));
     view.reports = members.chain([(view.node.node, own)]).collect();
     let (config, problems) = (&context.member.config.cluster, view.problems());
-    let round_trips = context.activity.round_trips.lock().unpoisoned().clone();
     Overview {
         node: view.node.name.clone(),
         cluster: ClusterName { id: view.node.cluster, name: config.name.clone(), root: config.root.clone() },
         state: Problem::state(&problems).to_owned(),
         problems,
-        nodes: nodes(&view, &round_trips),
+        nodes: nodes(&view),
         collections: collections::describe(&view),
         interval_ms: INTERVAL.as_millis() as u64,
         traffic: traffic(&view),
     }
 }
 
-fn nodes(view: &ClusterView, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<NodeOverview> {
+fn nodes(view: &ClusterView) -> Vec<NodeOverview> {
     let described = view.members().map(|(record, state)| {
         let report = view.reports.get(&record.id);
-        let round_trip = round_trips.get(&record.id).filter(|_| state != NodeState::Absent);
+        let round_trip = view.node.reports.round_trip(record.id).filter(|_| state != NodeState::Absent);
         NodeOverview {
             name: record.name.clone(),
             zone: record.zone.clone(),
             state,
             version: record.program.version.clone(),
             replicas: view.node.records.replicas_on(record.id),
-            round_trip_ms: round_trip.copied().map(milliseconds),
+            round_trip_ms: round_trip.map(milliseconds),
             serving: report.map(|report| report.replicas.iter().filter(|it| it.is_serving).count()),
             resources: report.map(|report| report.resources.clone()),
             problems: report.map(|report| report.problems.clone()).unwrap_or_default(),

@@ -215,7 +215,7 @@ fn shard_condition(
     let needed = if kind == Replication::Raft { nodes.len() / 2 + 1 } else { 1 };
     // A replica that has just joined knows no members yet.
     let has_enough = nodes.is_empty() || nodes.iter().filter(|node| present.contains(node)).count() >= needed;
-    let reported = node.reports.server(group, node.now);
+    let reported = node.reports.server(group);
     let server = if reported.is_some_and(|server| server != node.node && present.contains(&server)) {
         Server::Reported
     } else if followed.is_some_and(|node| present.contains(&node)) {

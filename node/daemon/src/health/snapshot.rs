@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
 use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::liveness::Statuses;
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::replication::{Role, ShardState};
@@ -29,7 +30,6 @@ use crate::disk::salvage;
 use crate::member::Failure;
 use crate::member::system::SYSTEM_GROUP;
 use crate::peers::messages::OtherCluster;
-use crate::peers::reports::PeerReports;
 use crate::reports::readiness::Readiness;
 use crate::reports::writes::Writes;
 
@@ -89,7 +89,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) peers: BTreeMap<NodeId, String>,
     /// Whether messages have arrived from other nodes, and none was authentic.
     pub(crate) secret_differs: bool,
-    pub(crate) reports: Arc<PeerReports>,
+    pub(crate) reports: Arc<Statuses>,
 
     /// The names of the nodes that are visible on the client session.
     pub(crate) visible_to_clients: BTreeSet<String>,
@@ -175,7 +175,7 @@ impl NodeSnapshot {
                 .map(|(peer, name)| (NodeId(peer.0), name))
                 .collect(),
             secret_differs: links.unauthentic > 0 && links.frames_received == 0,
-            reports: context.member.reports(),
+            reports: context.member.liveness.statuses(),
             visible_to_clients: context.client_reach.visible(),
             clients_closed: context.clients.closed().map(str::to_owned),
             other_clusters: context.survey.known.met(now),

@@ -1,5 +1,5 @@
 //! The tick of a node. Each round takes one [`NodeSnapshot`] and acts on it: it stops the node after a storage
-//! failure, updates the [`Readiness`], reports to the other nodes, and logs changes.
+//! failure, updates the [`Readiness`] and the status, and logs changes.
 //!
 //! A round is synchronous and waits for neither the disk nor the network. Tasks that do wait run separately,
 //! and leave their results in the context.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_protocol::object::GroupId;
 use odgm_storage::composite::{Health, Status};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::uptime;
@@ -22,8 +22,6 @@ use crate::disk::storage_health;
 use crate::health::checks;
 use crate::health::snapshot::NodeSnapshot;
 use crate::member::Failure;
-use crate::peers::messages::{self, NodeRequest};
-use crate::peers::reports::ReportSchedule;
 use crate::reports::readiness::Readiness;
 
 /// Interval between rounds on a node without replicas.
@@ -32,7 +30,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const AWAITED_INTERVAL: Duration = Duration::from_millis(20);
 /// Added to the interval for each replica, because a round visits all of them.
 const PER_REPLICA: Duration = Duration::from_millis(1);
-/// Upper limit of the interval, well below the validity period of a report.
+/// Upper limit of the interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a round after each interval and whenever a node connects or disconnects, until the node stops.
@@ -85,17 +83,8 @@ struct Tick {
     readiness: ReadinessLog,
     outages: OutageLog,
     changes: Changes,
-    reports: ReportSchedule<Report>,
     /// The last term in which this node led each Raft group.
     led: BTreeMap<GroupId, u64>,
-}
-
-#[derive(Default, PartialEq)]
-struct Report {
-    groups: Vec<(GroupId, u64)>,
-    ready: bool,
-    /// Part of the state, so that a node that connects gets a report immediately.
-    receivers: BTreeMap<NodeId, String>,
 }
 
 impl Tick {
@@ -117,24 +106,19 @@ impl Tick {
     }
 
     fn report(&mut self, context: &NodeContext, node: NodeSnapshot, readiness: Readiness) {
-        let (groups, ready) = (node.served_groups(), readiness == Readiness::Ready);
+        let groups = node.served_groups();
         let won =
             groups.iter().filter(|(group, term)| *term > 0 && self.led.insert(*group, *term) != Some(*term));
         metrics::counter!("odgm_elections_total").increment(won.count() as u64);
-        // The table would be copied if the snapshot still shared it.
-        drop(node.reports);
-        context.member.update_reports(|reports| reports.record_serving(node.node, &groups, node.now));
-        if let Some(due) = self.reports.due(Report { groups, ready, receivers: node.peers }, node.now) {
-            messages::broadcast(
-                &context.member.links,
-                &NodeRequest::Serving { groups: due.groups.clone(), ready },
-            );
-        }
+        context.member.liveness.update(|own| {
+            own.serving = groups;
+            own.ready = Some(readiness == Readiness::Ready);
+        });
     }
 }
 
 /// Returns the delay before the next round. It does not depend on the duration of the last round, which a
-/// suspended process would inflate until its reports expire.
+/// suspended process would inflate.
 fn interval(base: Duration, replicas: usize) -> Duration {
     (base + PER_REPLICA * u32::try_from(replicas).unwrap_or(u32::MAX)).min(MAX_INTERVAL)
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::liveness::{NODE_MESSAGE, decode, encode};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::replication::mst::MST_MESSAGE;
 use odgm_shard_server::replication::raft::RAFT_MESSAGE;
@@ -19,7 +20,7 @@ use crate::context::NodeContext;
 use crate::health::assembly;
 use crate::member::system_requests;
 use crate::membership::bootstrap;
-use crate::peers::messages::{self, Hello, NodeReply, NodeRequest};
+use crate::peers::messages::{Hello, NodeReply, NodeRequest};
 use crate::{consistency, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.
@@ -30,10 +31,12 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let (raft, mst) = (context.host.factory.raft_router.clone(), context.host.factory.mst_router.clone());
     let (volume, supervisor) = (context.host.volume.clone(), Arc::downgrade(&context.host.supervisor));
+    let liveness = context.member.liveness.clone();
     let deliver = move |incoming: Incoming| match incoming.payload.first() {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
-        Some(&(messages::FAMILY | repartition::messages::FAMILY)) => {
+        Some(&(NODE_MESSAGE | repartition::messages::FAMILY)) => {
+            let Some(incoming) = liveness.receive(incoming) else { return };
             if let Some((request, supervisor)) =
                 supervision::Request::decode(&incoming.payload).zip(supervisor.upgrade())
             {
@@ -70,29 +73,17 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
             });
             continue;
         }
-        let Some(request) = messages::decode::<NodeRequest>(&message.payload) else {
+        let Some(request) = decode::<NodeRequest>(&message.payload) else {
             if let Some(reply) = message.reply {
                 reply.unsupported();
             }
             continue;
         };
-        let (from, now) = (NodeId(message.from.0), context.member.now());
-        if let NodeRequest::Serving { groups, ready } = &request {
-            context.member.update_reports(|reports| {
-                reports.record_serving(from, groups, now);
-                reports.record_ready(from, *ready);
-            });
-            continue;
-        }
-        if let NodeRequest::DiskSpace { low, behind } = request {
-            context.member.update_reports(|reports| reports.record_disk(from, low, behind, now));
-            continue;
-        }
         let context = context.clone();
         tracker.spawn(async move {
             let reply = handle(&context, message.from, message.cluster, request).await;
             if let Some(channel) = message.reply {
-                channel.send(messages::encode(&reply));
+                channel.send(encode(&reply));
             }
         });
     }
@@ -103,7 +94,6 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
 async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request: NodeRequest) -> NodeReply {
     match request {
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
-        NodeRequest::Ping => NodeReply::Done,
         NodeRequest::Session => NodeReply::Session(context.member.session_id.clone()),
         NodeRequest::Report { intervals } => {
             NodeReply::Report(Box::new(assembly::own::report(context, intervals).await))
@@ -146,7 +136,6 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
             replicas: context.member.replica_reports(&context.host.supervisor),
             met: context.survey.known.met(context.member.now()),
         },
-        NodeRequest::Serving { .. } | NodeRequest::DiskSpace { .. } => NodeReply::Done,
     }
 }
 

@@ -1,5 +1,4 @@
-//! Messages between nodes outside of shard replication: identity, membership, and which node serves which
-//! shard.
+//! Messages between nodes outside of shard replication: identity, membership and reports.
 //!
 //! A message is one byte that distinguishes it from shard messages, followed by JSON. These messages are
 //! infrequent, and should be readable in a trace.
@@ -13,8 +12,8 @@ use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::Votes;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
+use odgm_shard_server::liveness::{decode, encode};
 use odgm_transport::link::{Class, Links, PeerId, Rpc, RpcError};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -27,10 +26,8 @@ use crate::reports::report::NodeReport;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an overview waits for the report of another node.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
-/// The first byte of a node message.
-pub(crate) const FAMILY: u8 = odgm_shard_server::supervision::NODE_MESSAGE;
 
-/// A request or notification from one node to another.
+/// A request from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NodeRequest {
@@ -76,16 +73,6 @@ pub(crate) enum NodeRequest {
         /// The sender's existing replica.
         replica: ReplicaId,
     },
-    /// Reports whether the sender's disk is nearly full. One-way.
-    #[serde(rename = "room")]
-    DiskSpace {
-        /// Whether the sender accepts only commands that free space.
-        #[serde(rename = "short")]
-        low: bool,
-        /// Absent while the sender's replicas accept everything that is sent to them.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        behind: Option<Behind>,
-    },
     /// Replaces this incarnation of the group's collection with a new one, because the group may have lost
     /// acknowledged changes. Sent to the node that serves the system shard.
     #[serde(rename = "renew")]
@@ -110,9 +97,7 @@ pub(crate) enum NodeRequest {
         /// The step.
         request: CheckRequest,
     },
-    /// Requests an immediate reply, to measure the round trip.
-    Ping,
-    /// Requests the zenoh id of the receiver's cluster session.
+    /// Requests the zenoh id of the receiver's cluster session. Only 0.3.0 sends this.
     Session,
     /// Requests the receiver's part of an overview.
     Report {
@@ -136,23 +121,6 @@ pub(crate) enum NodeRequest {
     /// Requests the current cluster records. Sent to the node that serves the system shard by a removed node,
     /// which no longer receives changes.
     Records,
-    /// Reports the groups that the sender serves, with their terms. One-way.
-    Serving {
-        /// Groups with their terms.
-        groups: Vec<(GroupId, u64)>,
-        /// Whether the sender is ready. Earlier versions omit this field.
-        #[serde(default)]
-        ready: bool,
-    },
-}
-
-/// The replicas of a node that lag for lack of disk space.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Behind {
-    /// The groups of these replicas.
-    pub(crate) groups: BTreeSet<GroupId>,
-    /// The largest snapshot size that would fit.
-    pub(crate) snapshot_bytes: u64,
 }
 
 /// The reply to a node request.
@@ -238,21 +206,6 @@ pub(crate) struct OtherCluster {
     pub(crate) seen_ms_ago: u64,
 }
 
-/// Encodes a message, prefixed with the family byte.
-pub(crate) fn encode<T: Serialize>(message: &T) -> Bytes {
-    let mut bytes = vec![FAMILY];
-    serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
-    bytes.into()
-}
-
-/// Decodes a message of the family.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    match bytes.split_first() {
-        Some((&FAMILY, json)) => serde_json::from_slice(json).ok(),
-        _ => None,
-    }
-}
-
 impl Rpc for NodeRequest {
     type Reply = NodeReply;
 
@@ -280,15 +233,6 @@ impl NodeReply {
             NodeReply::Refused(reason) => Err(RpcError::Rejected(reason)),
             reply => Ok(reply),
         }
-    }
-}
-
-/// Sends a periodic report to all connected nodes, without waiting.
-pub(crate) fn broadcast(links: &Links, report: &NodeRequest) {
-    let message = encode(report);
-    for peer in links.peers().into_keys() {
-        // An unreachable node will receive the next report.
-        let _ = links.send(peer, Class::Control, message.clone());
     }
 }
 
@@ -322,15 +266,8 @@ mod tests {
 
     #[test]
     fn wire_names_of_earlier_versions_are_unchanged() {
-        let cluster = Uuid::nil();
-        let words = [
-            (NodeRequest::Bootstrap { cluster, members: Vec::new() }, r#"{"found":{"cluster":"#),
-            (NodeRequest::DiskSpace { low: true, behind: None }, r#"{"room":{"short":true}}"#),
-        ];
-        for (message, json) in words {
-            let text = serde_json::to_string(&message).unwrap();
-            assert!(text.starts_with(json), "{text}");
-        }
+        let bootstrap = NodeRequest::Bootstrap { cluster: Uuid::nil(), members: Vec::new() };
+        assert!(encode(&bootstrap).starts_with(b"\x02{\"found\":{\"cluster\":"));
         let earlier = r#"{"hello":{"node":1,"name":"a","zone":"","cluster":null,"you_were_replaced":false}}"#;
         let Ok(NodeReply::Hello(hello)) = serde_json::from_str(earlier) else { panic!("{earlier}") };
         assert_eq!(hello.program, Program { version: String::new(), formats: 1, manual: None });

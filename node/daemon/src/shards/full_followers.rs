@@ -35,8 +35,9 @@ pub(crate) async fn follow(disk: Arc<LocalDisk>) {
     while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
         let mut full_followers = BTreeSet::new();
-        let lagging = disk.member.reports().behind(disk.member.now());
-        for (node, behind) in lagging {
+        let statuses = disk.member.liveness.statuses();
+        for (node, status) in statuses.valid().collect::<Vec<_>>() {
+            let Some(behind) = status.behind.clone() else { continue };
             for group in behind.groups {
                 let Some(running) = disk.member.shards.get(group).filter(|running| is_served(running)) else {
                     continue;

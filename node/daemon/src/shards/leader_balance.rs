@@ -82,16 +82,17 @@ pub(crate) async fn follow(member: Arc<Member>) {
 
 /// Records when each other node became ready to lead.
 fn note_ready(member: &Member, map: &ClusterMap, since: &mut BTreeMap<NodeId, Duration>) {
-    let (now, present, reports) = (member.now(), member.links.peers(), member.reports());
+    let present = member.links.peers();
+    let reports = member.liveness.statuses();
     let is_ready = |node: NodeId| {
         present.contains_key(&PeerId(node.0))
             && reports.ready(node) == Some(true)
-            && reports.disk(node, now) == DiskReport::default()
+            && DiskReport::of(node, &reports) == DiskReport::default()
             && map.nodes.get(&node).is_some_and(|known| !known.record.drained)
     };
     since.retain(|node, _| is_ready(*node));
     for node in map.nodes.keys().copied().filter(|node| is_ready(*node)) {
-        since.entry(node).or_insert(now);
+        since.entry(node).or_insert_with(|| member.now());
     }
 }
 

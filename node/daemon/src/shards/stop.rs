@@ -128,7 +128,7 @@ async fn is_released(host: &ShardHost, shard: &ShardRecord, running: &RunningRep
 /// Whether a replica is no longer a member of its Raft group. The group sends nothing to a removed replica,
 /// not even its removal, so this queries the node that serves the group.
 pub(super) async fn is_removed_from_group(host: &ShardHost, group: GroupId, replica: ReplicaId) -> bool {
-    let Some(serving) = host.member.reports().server(group, host.member.now()) else { return false };
+    let Some(serving) = host.member.liveness.statuses().server(group) else { return false };
     let request = NodeRequest::IsRemoved { group, replica };
     host.member.links.ask(PeerId(serving.0), &request).await == Ok(NodeReply::Done)
 }

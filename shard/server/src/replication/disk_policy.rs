@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odgm_shard_protocol::object::NodeId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_storage::disk::Margin;
 
 use super::disk_budget::{Allowance, is_majority};
+use crate::liveness::{Behind, NodeStatus, Statuses};
 
 /// A node's report on its disk. The default represents a node that has not reported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -16,6 +17,14 @@ pub struct DiskReport {
     pub is_low: bool,
     /// One of the node's replicas is lagging for lack of disk space.
     pub is_behind: bool,
+}
+
+impl DiskReport {
+    /// Returns what a node's status says, or the default if there is no valid one.
+    pub fn of(node: NodeId, statuses: &Statuses) -> Self {
+        let Some((_, status)) = statuses.valid().find(|(id, _)| *id == node) else { return Self::default() };
+        DiskReport { is_low: status.low, is_behind: status.behind.is_some() }
+    }
 }
 
 /// All inputs to the policy.
@@ -117,6 +126,13 @@ impl DiskPolicy {
             return Vec::new();
         }
         voters.iter().copied().filter(|voter| self.low_peers.contains(voter)).collect()
+    }
+
+    /// Writes the report into the node's status. `groups` are those that lag for lack of space.
+    pub fn describe(&self, groups: BTreeSet<GroupId>, status: &mut NodeStatus) {
+        let behind = Behind { groups, snapshot_bytes: self.allowance.snapshot_bytes };
+        status.low = self.report.is_low;
+        status.behind = self.report.is_behind.then_some(behind);
     }
 }
 

@@ -17,7 +17,6 @@ mod intake;
 mod item;
 mod message;
 mod options;
-mod pause;
 mod restored;
 mod router;
 pub(crate) mod salvage;

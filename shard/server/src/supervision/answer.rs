@@ -9,10 +9,11 @@ use odgm_transport::link::{Incoming, PeerId};
 use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Source};
-use super::messages::{self, LogEnd, Message, Reply, Request};
+use super::messages::{LogEnd, Message, Reply, Request};
 use super::supervisor::Supervisor;
 use super::transfer::round_trip;
 use crate::cluster::ReplicaRecord;
+use crate::liveness::encode;
 use crate::replication::Role;
 use crate::runtime::Runtime;
 
@@ -20,19 +21,18 @@ impl<R: Runtime> Supervisor<R> {
     /// Handles the request in a message.
     pub fn answer(self: Arc<Self>, Request(message): Request, incoming: Incoming) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let reply = self.reply(message, incoming.from, incoming.epoch).await;
+            let reply = self.reply(message, incoming.from).await;
             let refused =
                 || Reply::Refused("this node has no replica that is ready for the request".to_owned());
             if let Some(token) = incoming.reply {
-                token.send(messages::encode(&reply.unwrap_or_else(refused)));
+                token.send(encode(&reply.unwrap_or_else(refused)));
             }
         })
     }
 
-    async fn reply(&self, message: Message, from: PeerId, epoch: u64) -> Option<Reply> {
+    async fn reply(&self, message: Message, from: PeerId) -> Option<Reply> {
         match message {
             Message::Ping => {}
-            Message::Vitals(report) => self.record(from, epoch, report),
             Message::StandBy { group, term } => {
                 let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
                 object.stand_by(term).await.then_some(())?;

@@ -1,23 +1,18 @@
-//! The messages between supervisors: [`NODE_MESSAGE`], followed by JSON. The node's other requests have the same
-//! form and different names.
+//! The messages between supervisors. The node's other requests have the same form and different names.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::GroupId;
 use odgm_transport::link::{Class, Rpc, RpcError};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::condition::Source;
-use super::vitals::Report;
+use crate::liveness::{decode, encode};
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
 use crate::state::Position;
-
-/// The first byte of a message between nodes that belongs to no replica.
-pub const NODE_MESSAGE: u8 = 2;
 
 /// A received request, for [`Supervisor::answer`](super::Supervisor::answer).
 #[derive(Debug)]
@@ -41,8 +36,6 @@ pub(super) enum Message {
     Succeed { group: GroupId, term: u64, served: Vec<u64> },
     /// Requests the end of the replica's log.
     Log { group: GroupId },
-    /// Reports the sender's disk. One-way.
-    Vitals(Report),
     /// Asks whether the replica is sound.
     Source { group: GroupId },
     /// Makes the replica read all its data: into a snapshot, if it has a log. Repeated with the same `id` until it is
@@ -78,16 +71,6 @@ impl LogEnd {
             incomplete: raft.is_incomplete(),
         }
     }
-}
-
-pub(super) fn encode<T: Serialize>(message: &T) -> Bytes {
-    let mut bytes = vec![NODE_MESSAGE];
-    serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
-    bytes.into()
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    serde_json::from_slice(bytes.strip_prefix(&[NODE_MESSAGE])?).ok()
 }
 
 impl Rpc for Message {

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::condition::Condition;
 use super::host::{Host, ReplicaFiles};
 use super::messages::Reply;
-use super::vitals::Vitals;
+use super::probe::Probe;
 use crate::replication::mst::MstRouter;
 use crate::replication::raft::RaftRouter;
 use crate::replication::volume::VolumeGuard;
@@ -37,7 +37,7 @@ pub struct Supervisor<R: Runtime> {
     pub(super) raft_router: Arc<RaftRouter<R>>,
     pub(super) mst_router: Arc<MstRouter>,
     pub(super) started: Duration,
-    pub(super) vitals: Mutex<Vitals>,
+    pub(super) probe: Mutex<Probe>,
     pub(super) exports: Mutex<BTreeMap<(GroupId, PeerId), Export>>,
     /// The replicas that are being rebuilt, with the condition that made it necessary.
     pub(super) rebuilding: Mutex<BTreeMap<GroupId, Condition>>,
@@ -65,21 +65,19 @@ impl<R: Runtime> Supervisor<R> {
         volume: Arc<VolumeGuard>,
         factory: &ShardFactory<R>,
     ) -> Arc<Self> {
-        let (raft_router, mst_router) = (factory.raft_router.clone(), factory.mst_router.clone());
-        let (vitals, exports, rebuilding, unstartable, inspect, claimed) = Default::default();
         Arc::new(Supervisor {
             host,
             files,
             volume,
-            raft_router,
-            mst_router,
+            raft_router: factory.raft_router.clone(),
+            mst_router: factory.mst_router.clone(),
             started: R::uptime(),
-            vitals,
-            exports,
-            rebuilding,
-            unstartable,
-            inspect,
-            claimed,
+            probe: Mutex::default(),
+            exports: Mutex::default(),
+            rebuilding: Mutex::default(),
+            unstartable: Mutex::default(),
+            inspect: Notify::new(),
+            claimed: Arc::default(),
         })
     }
 

@@ -20,11 +20,12 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use zenoh::Result as ZResult;
-use zenoh::internal::runtime::Runtime;
+use zenoh::internal::runtime::{Runtime, ZRuntime};
 use zenoh_link::Link;
 use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 use zenoh_protocol::network::NetworkMessageMut;
@@ -50,8 +51,6 @@ const JOINED: Duration = Duration::from_secs(1);
 /// Maximum time for which a transport is [held](TransportGuard::hold_while). Shorter than the 5 s after which a peer
 /// closes a link that blocks it.
 const LONGEST_HOLD: Duration = Duration::from_secs(3);
-/// Interval between checks of whether a transport is still held.
-const HOLD_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The most recent transport with each peer, if still alive, and the time it was opened.
 type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
@@ -79,6 +78,8 @@ pub(crate) struct TransportGuard {
     /// The guard of the leading session, with whose transports these close.
     leader: OnceLock<(Follower, Weak<TransportGuard>)>,
     holds: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// Wakes the held transports.
+    released: Notify,
 }
 
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
@@ -145,16 +146,25 @@ impl TransportGuard {
         self.holds.get_or_init(|| Box::new(condition));
     }
 
-    /// Blocks while new transports are held. zenoh meanwhile sends keep-alives over the transport, but does not read
-    /// from it or route to it.
-    #[expect(clippy::disallowed_methods, reason = "zenoh's callback is synchronous, and the wait is bounded")]
+    /// See [`ZenohSession::check_held_peers`](crate::zenoh::ZenohSession::check_held_peers).
+    pub(crate) fn check_held(&self) {
+        self.released.notify_waiters();
+    }
+
+    /// Waits until new transports are released. zenoh meanwhile sends keep-alives over the transport, but does not read
+    /// from it or route to it. Closing it instead would cause a busy loop, because `closed_session` (zenoh,
+    /// net/runtime/orchestrator.rs) redials without a delay.
     fn hold(&self) {
         let leader = self.leader.get().and_then(|(_, leader)| leader.upgrade());
-        let Some(holds) = leader.as_deref().unwrap_or(self).holds.get() else { return };
-        let began = Instant::now();
-        while holds() && began.elapsed() < LONGEST_HOLD {
-            tokio::task::block_in_place(|| std::thread::sleep(HOLD_INTERVAL));
-        }
+        let guard = leader.as_deref().unwrap_or(self);
+        let Some(holds) = guard.holds.get().filter(|holds| holds()) else { return };
+        let released = async {
+            // The future is created first, so that it receives a notification that follows the check.
+            while let (notified, true) = (guard.released.notified(), holds()) {
+                notified.await;
+            }
+        };
+        let _ = ZRuntime::Net.block_in_place(async { tokio::time::timeout(LONGEST_HOLD, released).await });
     }
 
     /// Closes the transport with the given peer.

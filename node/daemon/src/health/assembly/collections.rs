@@ -60,7 +60,7 @@ fn describe_shard(
 ) -> ShardOverview {
     let node = &view.node;
     let leading = reported.iter().find(|(_, replica)| replica.is_serving);
-    let server = leading.map(|(id, _)| *id).or_else(|| node.reports.server(shard.group, node.now));
+    let server = leading.map(|(id, _)| *id).or_else(|| node.reports.server(shard.group));
     let server = server.filter(|id| is_served && view.is_present(*id));
     let placed: BTreeSet<NodeId> = shard.replicas.iter().map(|replica| replica.node).collect();
     let nodes: BTreeSet<&NodeId> = placed.iter().chain(reported.keys()).collect();

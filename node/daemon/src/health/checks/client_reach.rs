@@ -42,16 +42,20 @@ pub(super) fn failure(node: &NodeSnapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use odgm_shard_protocol::object::NodeId;
+    use odgm_shard_server::liveness::{NodeStatus, Statuses};
 
     use super::*;
-    use crate::peers::reports::PeerReports;
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
     /// Nodes a, b and c are present; `ready` holds the readiness of those that are running.
     fn failure(ready: &[bool], seen: &[&str], starts: bool) -> Option<String> {
-        let mut reports = PeerReports::default();
-        (1..).zip(ready).for_each(|(node, ready)| reports.record_ready(NodeId(node), *ready));
+        let mut reports = Statuses::default();
+        for (node, ready) in (1..).zip(ready) {
+            let mut status = NodeStatus::default();
+            status.ready = Some(*ready);
+            reports.record(NodeId(node), 1, status);
+        }
         super::failure(&NodeSnapshot {
             now: if starts { Duration::ZERO } else { FIRST_REPORTS },
             peers: (1..).map(NodeId).zip(NAMES.map(str::to_owned)).collect(),

@@ -7,11 +7,11 @@ use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, Re
 use odgm_shard_server::cluster::map::Revised;
 use odgm_shard_server::cluster::records::Counters;
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, NodeRecord, ReplicaRecord, ShardRecord};
+use odgm_shard_server::liveness::{NodeStatus, Statuses};
 use odgm_shard_server::replication::Role;
 use uuid::Uuid;
 
 use super::{CatchUp, NodeSnapshot, ReplicaSnapshot};
-use crate::peers::reports::PeerReports;
 use crate::reports::readiness::Readiness;
 
 /// The group of `x/0`, the only data shard.
@@ -24,10 +24,12 @@ pub(crate) type Change = fn(&mut NodeSnapshot);
 /// Node a of the ready nodes a, b and c. Each has a replica of both shards, and b serves them.
 pub(crate) fn ready_node() -> NodeSnapshot {
     let (now, collection) = (Duration::from_secs(60), CollectionName::parse("x").unwrap());
-    let mut reports = PeerReports::default();
-    reports.record_serving(NodeId(2), &[(GroupId::SYSTEM, 1), (DATA, 1)], now);
-    reports.record_ready(NodeId(2), true);
-    reports.record_ready(NodeId(3), true);
+    let mut reports = Statuses::default();
+    let mut status = NodeStatus::default();
+    status.ready = Some(true);
+    reports.record(NodeId(3), 1, status.clone());
+    status.serving = vec![(GroupId::SYSTEM, 1), (DATA, 1)];
+    reports.record(NodeId(2), 1, status);
     NodeSnapshot {
         node: NodeId(1),
         name: "a".into(),

@@ -139,7 +139,7 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     (
         "odgm_peer_round_trip_seconds",
         "peer",
-        "Round trip of a message to another node, measured every 5 seconds",
+        "Round trip of a message to another node, measured every second",
     ),
     ("odgm_consistency_checks_total", "result", "Comparisons of the replicas of a shard, by result"),
     ("odgm_shards_inconsistent", "", "Shards on this node whose replicas differed in their last comparison"),

@@ -109,12 +109,12 @@ impl MstContext {
 
     /// Returns whether it is still unknown if another replica has served during a pause of this process.
     pub(super) fn is_resuming(&self, now: Duration) -> bool {
-        self.router.pauses().is_overdue(now) && !self.others().is_empty()
+        self.router.liveness.pauses.borrow().is_overdue(now) && !self.others().is_empty()
     }
 
     /// Returns whether a write that was read at this uptime could undo a later write of another replica.
     pub(super) fn is_stale(&self, arrived: Duration) -> bool {
-        self.router.pauses().is_stale(arrived) && !self.others().is_empty()
+        self.router.liveness.pauses.borrow().is_stale(arrived) && !self.others().is_empty()
     }
 
     pub(super) fn policy(&self) -> ExchangePolicy {

@@ -9,7 +9,6 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::context::{MstContext, is_fatal};
-use super::pause::DRAIN_STEP;
 use super::router::Message;
 use super::table::Written;
 use super::{answer, message};
@@ -28,13 +27,14 @@ pub(super) async fn write<R: Runtime>(
 ) {
     let mut batch = Vec::new();
     let mut window = RidWindow::<R::Instant>::new(context.options.writes.rid_window);
+    let mut beats = context.router.liveness.beats();
     while !context.has_failed() {
         let taken = commands.recv_many(&mut batch, context.options.writes.batch_commands);
         if stop.run_until_cancelled(taken).await.unwrap_or(0) == 0 {
             break;
         }
         while context.is_resuming(R::uptime()) && !stop.is_cancelled() {
-            R::sleep(DRAIN_STEP).await;
+            stop.run_until_cancelled(beats.changed()).await;
         }
         batch.retain(|pending| !pending.waiter.is_gone());
         if batch.is_empty() {

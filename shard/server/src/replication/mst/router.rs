@@ -3,22 +3,20 @@
 //! The router runs on the receiving thread of the links, so it only decodes the header and queues the
 //! message.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::future::try_join_all;
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
-use super::pause::{Contact, DRAIN_STEP, Pauses};
+use crate::liveness::Liveness;
 use crate::replication::Room;
-use crate::runtime::Runtime;
 use crate::{Error, Result};
 
 /// First byte of every message of this module on a link.
@@ -28,8 +26,6 @@ pub const MST_MESSAGE: u8 = 3;
 const QUEUE: usize = 256;
 /// Size of the header: family, group, target and sender.
 const HEADER_BYTES: usize = 1 + 3 * 8;
-/// The time in which the other nodes must reply after a pause.
-const CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A message for a replica, with its header decoded.
 pub(super) struct Message {
@@ -61,7 +57,7 @@ pub struct MstRouter {
     avoided: RwLock<BTreeSet<NodeId>>,
     /// The replicas that cannot serve: one of a node, or all of them.
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
-    pauses: RwLock<Pauses>,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 /// The group, target and sender of a message.
@@ -100,13 +96,18 @@ impl MstRouter {
     /// Creates an empty router on this node's links. The caller sets the links' handler and passes messages
     /// that begin with [`MST_MESSAGE`] to [`MstRouter::receive`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
+        MstRouter::with_liveness(Liveness::new(links))
+    }
+
+    /// Like [`MstRouter::new`], for a node that shares its [`Liveness`] with other components.
+    pub fn with_liveness(liveness: Arc<Liveness>) -> Arc<Self> {
         Arc::new(MstRouter {
-            links,
+            links: liveness.links.clone(),
             slots: RwLock::default(),
             room: Room::default(),
             avoided: RwLock::default(),
             withdrawn: RwLock::default(),
-            pauses: RwLock::default(),
+            liveness,
         })
     }
 
@@ -134,53 +135,16 @@ impl MstRouter {
         std::mem::replace(&mut *withdrawn, replicas) != *withdrawn
     }
 
-    /// Records that the process runs. Once called, it must be called every second. Waits only after a pause.
-    pub(crate) async fn beat<R: Runtime>(&self, peers: &mut watch::Receiver<BTreeMap<PeerId, String>>) {
-        loop {
-            let now = R::uptime();
-            let is_relevant = self.pauses().is_overdue(now) && !self.slots.read().unpoisoned().is_empty();
-            let contact = if is_relevant { self.contact::<R>(peers).await } else { Contact::None };
-            peers.mark_unchanged();
-            if !self.pauses.write().unpoisoned().beat(now, contact) {
-                return;
-            }
-            if is_relevant {
-                // The log may be on a disk that hangs.
-                drop(R::spawn(R::blocking(|| {
-                    tracing::warn!("resumed after a pause; briefly refusing mst and eventual writes");
-                })));
-            }
-            R::sleep(DRAIN_STEP).await;
-        }
-    }
-
-    /// Asks each node, because this one may not have noticed yet that a connection has ended.
-    async fn contact<R: Runtime>(&self, peers: &watch::Receiver<BTreeMap<PeerId, String>>) -> Contact {
-        // Every version refuses a message without a header at once.
-        let ask = |peer| async move {
-            let message = Bytes::from_static(&[MST_MESSAGE]);
-            let reply = self.links.request(peer, Class::Control, message, CONTACT_TIMEOUT).await;
-            matches!(reply, Err(odgm_transport::Error::Refused(_))).then_some(()).ok_or(())
-        };
-        let replies =
-            R::timeout(CONTACT_TIMEOUT, try_join_all(self.links.peers().into_keys().map(ask))).await;
-        match (replies, peers.has_changed()) {
-            (Ok(Ok(replies)), Ok(false)) if replies.is_empty() => Contact::None,
-            (Ok(Ok(_)), Ok(false)) => Contact::Kept,
-            _ => Contact::Lost,
-        }
-    }
-
     /// Returns whether writes that waited during a pause of this process may still be unread at this uptime. The
     /// node must not reconnect meanwhile, or it would forward them to the replica that has replaced its own.
     pub fn is_draining(&self, now: Duration) -> bool {
-        let has_replicas = !self.slots.read().unpoisoned().is_empty();
-        let pauses = self.pauses();
+        let has_replicas = self.has_replicas();
+        let pauses = self.liveness.pauses.borrow();
         has_replicas && (pauses.is_overdue(now) || pauses.is_stale(now))
     }
 
-    pub(super) fn pauses(&self) -> RwLockReadGuard<'_, Pauses> {
-        self.pauses.read().unpoisoned()
+    pub(crate) fn has_replicas(&self) -> bool {
+        !self.slots.read().unpoisoned().is_empty()
     }
 
     pub(super) fn is_withdrawn(&self, node: NodeId, group: GroupId) -> bool {

@@ -11,7 +11,7 @@ const LONGEST_GAP: Duration = Duration::from_millis(1_500);
 const STALL: Duration = Duration::from_secs(4);
 /// The time between beats while the waiting requests are read.
 pub(super) const DRAIN_STEP: Duration = Duration::from_millis(50);
-/// Steps are counted instead of time, because the process may be paused again.
+/// The number of such beats. A second pause does not use them up.
 const DRAIN_STEPS: u32 = 20;
 
 /// The state of the connections to the other nodes since the last beat.
@@ -27,7 +27,7 @@ pub(super) enum Contact {
 
 /// Detects pauses from the gaps between beats. All times are uptimes.
 #[derive(Debug, Default)]
-pub(super) struct Pauses {
+pub(crate) struct Pauses {
     last: Option<Duration>,
     steps_left: u32,
     drained: Duration,
@@ -51,12 +51,12 @@ impl Pauses {
     }
 
     /// Returns whether there was a pause that the next beat has yet to judge.
-    pub(super) fn is_overdue(&self, now: Duration) -> bool {
+    pub(crate) fn is_overdue(&self, now: Duration) -> bool {
         self.gap(now) > LONGEST_GAP
     }
 
     /// Returns whether a write that was read at this time must be refused.
-    pub(super) fn is_stale(&self, arrived: Duration) -> bool {
+    pub(crate) fn is_stale(&self, arrived: Duration) -> bool {
         self.steps_left > 0 || arrived < self.drained
     }
 

@@ -1,33 +1,24 @@
-//! Reopens the connection to a node that has stopped replying, and logs the state of that connection.
+//! Applies the rounds of [`Liveness`] to the connections: reopens one that carries no replies, and releases those that
+//! were held after a pause.
 //!
 //! zenoh closes a connection that carries nothing. It cannot tell when one carries its keep-alives, but has lost the
 //! routes for our messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use odgm_transport::link::{Links, PeerId, RpcError};
-use odgm_transport::uptime;
+use odgm_shard_server::liveness::Liveness;
+use odgm_transport::link::{Links, PeerId};
 use odgm_transport::zenoh::ZenohSession;
 
-use super::messages::{NodeReply, NodeRequest};
 use crate::process::pressure::pressure;
 
-/// The pause between two rounds of requests.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// Number of rounds without a reply after which a node is silent. Rounds are counted instead of time, because this
-/// process may itself have been frozen.
-const SILENT_ROUNDS: u32 = 3;
-/// Number of rounds after which a node without a connection is forgotten.
-const FORGET_ROUNDS: u32 = 1_800;
+/// Number of rounds without a reply after which a connection is reopened.
+const SILENT_ROUNDS: u32 = 7;
 
-/// A node that has replied before.
+/// A node that has stopped replying.
 #[derive(Debug, Default)]
 struct Contact {
-    name: String,
-    session: String,
     /// Consecutive rounds without a reply over an open connection.
     silent: u32,
     /// Consecutive rounds without a connection.
@@ -51,25 +42,25 @@ impl Contact {
     }
 }
 
-/// Asks every node after each `interval`. Never completes.
-pub(crate) async fn watch(links: Arc<Links>, session: Arc<ZenohSession>, interval: Duration) {
-    let mut contacts = BTreeMap::<PeerId, Contact>::new();
-    loop {
-        uptime::pause(interval).await;
-        let (present, mut missing) = (links.peers(), std::mem::take(&mut contacts));
-        let replies = join_all(present.keys().map(|peer| links.ask(*peer, &NodeRequest::Session))).await;
-        for ((peer, name), reply) in present.iter().zip(replies) {
-            if !matches!(reply, Err(RpcError::Undelivered(_))) {
-                missing.remove(peer);
-            }
-            if let Ok(NodeReply::Session(session)) = reply {
-                contacts.insert(*peer, Contact { name: name.clone(), session, ..Contact::default() });
-            }
+/// Never completes.
+pub(crate) async fn follow(links: Arc<Links>, liveness: Arc<Liveness>, session: Arc<ZenohSession>) {
+    let mut contacts = BTreeMap::<_, Contact>::new();
+    let mut names = BTreeMap::new();
+    let mut round = 0;
+    let mut beats = liveness.beats();
+    while beats.changed().await.is_ok() {
+        session.check_held_peers();
+        let statuses = liveness.statuses();
+        if std::mem::replace(&mut round, statuses.round()) == round {
+            continue;
         }
-        for (peer, mut contact) in missing.into_iter().filter(|(_, contact)| contact.absent < FORGET_ROUNDS) {
-            let action = contact.miss(session.is_connected_to(&contact.session));
-            let (node, id, is_announced) = (&contact.name, &contact.session, present.contains_key(&peer));
-            match action {
+        names.extend(links.peers());
+        let mut earlier = std::mem::take(&mut contacts);
+        for (peer, id) in statuses.silent() {
+            let mut contact = earlier.remove(&peer).unwrap_or_default();
+            let node = names.get(&PeerId(peer.0));
+            let is_announced = links.epoch_of(PeerId(peer.0)).is_some();
+            match contact.miss(session.is_connected_to(id)) {
                 Some(Action::Reconnect) => {
                     let (frames, pressure) = (links.stats(), pressure());
                     tracing::warn!(
@@ -81,7 +72,7 @@ pub(crate) async fn watch(links: Arc<Links>, session: Arc<ZenohSession>, interva
                         "a connected node does not reply; reconnecting"
                     );
                     metrics::counter!("odgm_silent_links_total").increment(1);
-                    let (session, id) = (session.clone(), id.clone());
+                    let (session, id) = (session.clone(), id.to_owned());
                     // Cancelling this would leave the connection half closed.
                     tokio::spawn(async move { session.reconnect(&id).await });
                 }
@@ -98,13 +89,14 @@ pub(crate) async fn watch(links: Arc<Links>, session: Arc<ZenohSession>, interva
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use odgm_shard_server::runtime::TokioRuntime;
     use odgm_transport::link::LinkOptions;
     use odgm_transport::options::SessionOptions;
     use odgm_transport::timer::TokioTimer;
-    use tokio::sync::watch::Sender;
 
     use super::*;
-    use crate::peers::messages::encode;
 
     async fn node(id: u64, connect: Vec<String>) -> (Arc<ZenohSession>, Arc<Links>) {
         let options = SessionOptions::cluster(vec!["tcp/127.0.0.1:0".into()], connect);
@@ -117,26 +109,34 @@ mod tests {
     async fn a_connection_that_carries_no_replies_is_closed_and_opened_again() {
         let (session, links) = node(1, Vec::new()).await;
         let (other, other_links) = node(2, session.locators()).await;
-        let (asked, id) = (Sender::new(0), other.id());
-        let mut rounds = asked.subscribe();
-        other_links.serve(Arc::new(move |incoming| {
-            incoming.reply.unwrap().send(encode(&NodeReply::Session(id.clone())));
-            asked.send_modify(|count| *count += 1);
-        }));
+        let [liveness, other_liveness] = [&links, &other_links].map(|links| {
+            let liveness = Liveness::new(links.clone());
+            let receiver = liveness.clone();
+            links.serve(Arc::new(move |incoming| drop(receiver.receive(incoming))));
+            let running = liveness.clone();
+            tokio::spawn(async move {
+                running.run::<TokioRuntime>(|| Duration::from_millis(200), || false).await
+            });
+            liveness
+        });
+        other_liveness.update(|own| own.session = Some(other.id()));
+        let mut beats = liveness.beats();
         let (events, mut presence) = tokio::sync::mpsc::unbounded_channel();
         let key = "@odgm/test/node/1/**".try_into().unwrap();
         let _watch =
             odgm_transport::Session::watch(&*other, &key, Arc::new(move |_, alive| _ = events.send(alive)))
                 .unwrap();
         let scenario = async {
-            rounds.wait_for(|count| *count > 2 * SILENT_ROUNDS).await.unwrap();
+            for _ in 0..2 * SILENT_ROUNDS {
+                beats.changed().await.unwrap();
+            }
             assert_eq!((presence.recv().await, presence.is_empty()), (Some(true), true));
             // Its routes disappear, and its connection stays.
             other_links.close();
             assert_eq!([presence.recv().await, presence.recv().await], [Some(false), Some(true)]);
         };
         tokio::select! {
-            () = watch(links, session, Duration::from_millis(200)) => unreachable!(),
+            () = follow(links, liveness, session) => unreachable!(),
             done = tokio::time::timeout(Duration::from_secs(60), scenario) => done.unwrap(),
         }
     }

@@ -1,0 +1,110 @@
+//! The status on the wire. Like every message that belongs to no replica, it is [`NODE_MESSAGE`] followed by JSON.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::GroupId;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The first byte of a message between nodes that belongs to no replica.
+pub const NODE_MESSAGE: u8 = 2;
+
+/// What a node tells the others about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The zenoh id of its cluster session.
+    pub session: Option<String>,
+    /// `None` until the node is a member and visible to clients.
+    pub ready: Option<bool>,
+    /// The groups that it serves, with their terms.
+    pub serving: Vec<(GroupId, u64)>,
+    /// Whether it accepts only commands that free disk space.
+    pub low: bool,
+    /// `None` while its replicas accept everything that is sent to them.
+    pub behind: Option<Behind>,
+    /// Whether its disk hangs.
+    pub(crate) stalled: bool,
+    /// The `mst` and `eventual` replicas that wait for a repair.
+    pub(crate) stopped: Vec<GroupId>,
+}
+
+/// The replicas of a node that lag for lack of disk space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Behind {
+    /// The groups of these replicas.
+    pub groups: BTreeSet<GroupId>,
+    /// The largest snapshot size that would fit.
+    pub snapshot_bytes: u64,
+}
+
+/// A status, or one of the parts in which versions before 0.4.0 exchange it.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Message {
+    Status(NodeStatus),
+    Vitals { stalled: bool, stopped: Vec<GroupId> },
+    Room { short: bool, behind: Option<Behind> },
+    Serving { groups: Vec<(GroupId, u64)>, ready: Option<bool> },
+}
+
+impl NodeStatus {
+    pub(super) fn into_parts(self) -> impl Iterator<Item = Message> {
+        let vitals = Message::Vitals { stalled: self.stalled, stopped: self.stopped };
+        let room = Message::Room { short: self.low, behind: self.behind };
+        let serving = Message::Serving { groups: self.serving, ready: self.ready };
+        [vitals, room].into_iter().chain(self.ready.and(Some(serving)))
+    }
+
+    pub(super) fn apply(&mut self, message: Message) {
+        match message {
+            Message::Status(status) => *self = status,
+            Message::Vitals { stalled, stopped } => (self.stalled, self.stopped) = (stalled, stopped),
+            Message::Room { short, behind } => (self.low, self.behind) = (short, behind),
+            Message::Serving { groups, ready } => {
+                (self.serving, self.ready) = (groups, ready.or(Some(false)))
+            }
+        }
+    }
+}
+
+/// Encodes a message that belongs to no replica.
+pub fn encode<T: Serialize>(message: &T) -> Bytes {
+    let mut bytes = vec![NODE_MESSAGE];
+    serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
+    bytes.into()
+}
+
+/// Returns `None` if the bytes are no such message of this type.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes.strip_prefix(&[NODE_MESSAGE])?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_have_the_form_of_released_versions() {
+        let parts = [
+            r#"{"vitals":{"stalled":true,"stopped":[4]}}"#,
+            r#"{"room":{"short":true,"behind":{"groups":[5],"snapshot_bytes":6}}}"#,
+            r#"{"serving":{"groups":[[7,8]],"ready":true}}"#,
+        ]
+        .map(|json| format!("\x02{json}"));
+        let mut status = NodeStatus::default();
+        parts.iter().for_each(|part| status.apply(decode(part.as_bytes()).unwrap()));
+        assert_eq!(status.into_parts().map(|part| encode(&part)).collect::<Vec<_>>(), parts);
+    }
+
+    #[test]
+    fn missing_and_unknown_fields_are_accepted() {
+        for json in [r#"{"room":{"short":true}}"#, r#"{"status":{"low":true,"later":1}}"#] {
+            let mut status = NodeStatus::default();
+            status.apply(serde_json::from_str(json).unwrap());
+            assert_eq!(status, NodeStatus { low: true, ..NodeStatus::default() });
+        }
+    }
+}
