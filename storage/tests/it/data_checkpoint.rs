@@ -69,10 +69,7 @@ fn checkpoints_under_load_are_exact_and_outlive_the_store() {
 #[test]
 fn a_checkpoint_on_another_file_system_is_a_copy() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let Ok(other) = tempfile::tempdir_in("/dev/shm") else {
-        println!("skipped: there is no /dev/shm");
-        return;
-    };
+    let other = tempfile::tempdir_in("/dev/shm").unwrap();
     let device = |path: &Path| std::os::unix::fs::MetadataExt::dev(&std::fs::metadata(path).unwrap());
     assert_ne!(device(dir.path()), device(other.path()));
     let store = engine().open(&dir.path().join("store")).unwrap();

@@ -11,6 +11,7 @@ use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotC
 use odgm_storage::disk::{Disk, RealDisk};
 
 use crate::data::engine;
+use crate::skip::skip;
 
 /// A small in-memory file system, unmounted when dropped.
 pub(crate) struct SmallDisk(PathBuf);
@@ -66,7 +67,7 @@ fn a_full_disk_rejects_writes_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     match SmallDisk::mount(&dir.path().join("disk"), "24m") {
         Ok(disk) => fill_again_and_again(&disk.0),
-        Err(reason) => println!("skipped, no small file system can be mounted: {reason}"),
+        Err(reason) => skip(&reason),
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::data_full::SmallDisk;
+use crate::skip::skip;
 
 /// An ext4 file system in a sparse image. When there is no space to allocate the image's blocks, its device
 /// returns I/O errors.
@@ -41,7 +42,6 @@ impl Ext4 {
     }
 
     /// Returns `None` if mounting is not possible.
-    #[allow(clippy::print_stdout, reason = "a test that could not run must not look as if it had")]
     fn create(features: &str, mebibytes: u64, spare: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let made = SmallDisk::mount(&dir.path().join("below"), &format!("{}m", spare + mebibytes)).and_then(
@@ -54,7 +54,7 @@ impl Ext4 {
                 disk.mount().map(|()| disk)
             },
         );
-        made.map_err(|reason| println!("skipped, no file system can be mounted: {reason}")).ok()
+        made.map_err(|reason| skip(&reason)).ok()
     }
 
     fn mount(&self) -> Result<(), String> {

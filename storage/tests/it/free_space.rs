@@ -20,6 +20,7 @@ use odgm_storage::{Error, Result};
 use rand::{RngCore, SeedableRng};
 
 use crate::data_full::SmallDisk;
+use crate::skip::skip;
 
 const GROUP: GroupId = GroupId(7);
 
@@ -77,7 +78,7 @@ fn a_disk_filled_with_data_accepts_deletes_and_reclaims_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "400m") {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped, no small file system can be mounted: {reason}"),
+        Err(reason) => return skip(&reason),
     };
     let (data, filler) = (disk.path().join("data"), disk.path().join("filler"));
     let storage = open(&data).unwrap();
@@ -122,7 +123,7 @@ fn a_write_on_a_full_disk_waits_until_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "100m") {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped, no small file system can be mounted: {reason}"),
+        Err(reason) => return skip(&reason),
     };
     let storage = open(&disk.path().join("data")).unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
@@ -145,7 +146,7 @@ fn a_file_system_without_fallocate_allocates_by_writing() {
     let dir = tempfile::tempdir().unwrap();
     let mounted = Command::new("mount").args(["-t", "ramfs", "ramfs"]).arg(dir.path()).output();
     if !mounted.is_ok_and(|output| output.status.success()) {
-        return println!("skipped, ramfs cannot be mounted");
+        return skip("ramfs cannot be mounted");
     }
     let path = dir.path().join("file");
     let blocks = RealDisk.allocate(&path, 3 << 20).map(|()| path.metadata().unwrap().blocks());
@@ -165,7 +166,7 @@ fn inode_exhaustion_rejects_new_files_and_the_store_survives() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "400m,nr_inodes=2000") {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped, no small file system can be mounted: {reason}"),
+        Err(reason) => return skip(&reason),
     };
     let (data, filler) = (disk.path().join("data"), disk.path().join("filler"));
     let storage = open(&data).unwrap();

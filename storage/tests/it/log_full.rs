@@ -15,12 +15,13 @@ use odgm_storage::log::{
     RaftLogStorage, wait_durable,
 };
 
+use crate::skip::skip;
+
 /// Set in the child process: the path of the small file system.
 const DIR: &str = "ODGM_SMALL_DIR";
 const FILLER: &str = "filler";
 
-/// Reruns `test` in a child process on a 96 MiB file system. Prints a notice if mounting is not possible.
-#[allow(clippy::print_stdout, reason = "a test that could not run must not look as if it had")]
+/// Reruns `test` in a child process on a 96 MiB file system.
 fn on_a_small_disk(test: &str, child: fn(&Path)) {
     if let Some(dir) = std::env::var_os(DIR) {
         return child(Path::new(&dir));
@@ -38,7 +39,7 @@ fn on_a_small_disk(test: &str, child: fn(&Path)) {
         Ok(process) if process.status.code() == Some(101) => {
             panic!("{}{}", String::from_utf8_lossy(&process.stdout), String::from_utf8_lossy(&process.stderr))
         }
-        other => println!("NOT RUN, no file system can be mounted here: {other:?}"),
+        other => skip(&format!("no file system can be mounted: {other:?}")),
     }
 }
 

@@ -33,6 +33,7 @@ mod log_kill;
 mod log_model;
 mod log_script;
 mod log_space;
+mod skip;
 mod snapshot;
 mod snapshot_crash;
 mod snapshot_damage;

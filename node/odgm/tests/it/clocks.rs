@@ -21,23 +21,16 @@ fn setup(nodes: usize) -> Setup {
     Setup { nodes, settings: vec![format!("collections=[{collections}]")], ..Setup::default() }
 }
 
-/// Starts nodes with adjustable clocks, each initially `ahead` by the given seconds. Returns `None` if no
-/// compiler is available.
-fn start(nodes: usize, ahead: &[i64]) -> Option<(Cluster, WallClocks)> {
+/// Starts nodes with adjustable clocks, each initially `ahead` by the given seconds.
+fn start(nodes: usize, ahead: &[i64]) -> (Cluster, WallClocks) {
     let mut cluster = Cluster::prepare(&setup(nodes));
-    let clocks = match WallClocks::create(cluster.dir()) {
-        Ok(clocks) => clocks,
-        Err(error) => {
-            eprintln!("nothing is tested: no clock can be set here: {error:#}");
-            return None;
-        }
-    };
+    let clocks = WallClocks::create(cluster.dir()).unwrap();
     for (node, ahead) in ahead.iter().enumerate() {
         clocks.set(node, *ahead).unwrap();
         cluster[node].set_environment(clocks.environment(node));
     }
     cluster.restart();
-    Some((cluster, clocks))
+    (cluster, clocks)
 }
 
 async fn put(client: &GridClient, kind: &str, object: &str, ttl: Option<Duration>) {
@@ -74,7 +67,7 @@ fn now_unix() -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn correcting_a_clock_that_was_ahead_delays_no_expiry_and_rejects_no_write() {
-    let Some((mut cluster, clocks)) = start(1, &[HOUR]) else { return };
+    let (mut cluster, clocks) = start(1, &[HOUR]);
     let client = cluster[0].client().await;
     put_all(&client, "stays", None).await;
     let since = put_all(&client, "before", Some(TTL)).await;
@@ -99,7 +92,7 @@ async fn correcting_a_clock_that_was_ahead_delays_no_expiry_and_rejects_no_write
 async fn a_forward_clock_step_expires_no_key_early() {
     // Step by an hour, and from the Unix epoch, as when a machine without a clock battery syncs with NTP.
     for ahead in [0, -now_unix() + 60] {
-        let Some((cluster, clocks)) = start(1, &[ahead]) else { return };
+        let (cluster, clocks) = start(1, &[ahead]);
         let client = cluster[0].client().await;
         let since = put_all(&client, "before", Some(TTL)).await;
         let right = if ahead == 0 { HOUR } else { 0 };
@@ -116,7 +109,7 @@ async fn a_forward_clock_step_expires_no_key_early() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_an_hour_ahead_does_not_advance_the_clocks_of_others() {
-    let Some((mut cluster, clocks)) = start(3, &[HOUR, 0, 0]) else { return };
+    let (mut cluster, clocks) = start(3, &[HOUR, 0, 0]);
     let client = cluster[0].client().await;
     put_all(&client, "shared", None).await;
     let since = put_all(&client, "before", Some(TTL)).await;

@@ -27,10 +27,16 @@ impl SmallDisk {
         Self::mount_with(at, &format!("size={mib}m"))
     }
 
+    /// Without the permission to mount, returns `None`, or fails the test in CI.
     fn mount_with(at: PathBuf, options: &str) -> Option<Self> {
         std::fs::create_dir(&at).unwrap();
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "odgm"]).arg(&at).output();
-        mounted.is_ok_and(|output| output.status.success()).then_some(SmallDisk(at))
+        if mounted.as_ref().is_ok_and(|output| output.status.success()) {
+            return Some(SmallDisk(at));
+        }
+        assert!(std::env::var_os("CI").is_none(), "the test cannot run: {mounted:?}");
+        eprintln!("skipped: {mounted:?}");
+        None
     }
 
     fn data(&self) -> &Path {
@@ -76,9 +82,7 @@ async fn put(client: &GridClient, collection: &CollectionName, number: usize) ->
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_full_disk_serves_reads_and_deletes_and_then_accepts_writes_again() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 300) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 300) else { return };
     let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push(format!("node.data_dir={}", disk.data().display()));
     let mut nodes = Cluster::start(&Setup { nodes: 1, partitions: 1, settings, ..Setup::default() });
@@ -113,9 +117,7 @@ async fn a_node_with_a_full_disk_serves_reads_and_deletes_and_then_accepts_write
 #[test]
 fn a_collection_that_is_only_in_memory_needs_no_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 64) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 64) else { return };
     let collections = "collections=[{name: default, partitions: 1}, {name: poses, partitions: 1, replication: eventual, storage: memory}]";
     let node = odgm_harness::Node::start_with(
         None,
@@ -158,9 +160,7 @@ fn revision(node: &Node, collection: &str) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_deletes() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
     let count = THIRD_DISK_MIB / 2;
     let (mut nodes, client) = overfilled("raft", &disk, count).await;
     let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: out of disk space");
@@ -185,9 +185,7 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_replica_that_is_out_of_disk_space_applies_deletes_and_then_the_rest() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
     let (nodes, client) = overfilled("eventual", &disk, THIRD_DISK_MIB).await;
     client.put(&collection("default"), &key("last"), Put::value(value(0)), None).await.unwrap();
     delete_all_but_one(&client, THIRD_DISK_MIB).await;
@@ -198,9 +196,7 @@ async fn a_divergent_replica_that_is_out_of_disk_space_applies_deletes_and_then_
 async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
     let dir = tempfile::tempdir().unwrap();
     let mount = |name| SmallDisk::mount(dir.path().join(name), THIRD_DISK_MIB);
-    let (Some(first), Some(second)) = (mount("first"), mount("second")) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let (Some(first), Some(second)) = (mount("first"), mount("second")) else { return };
     let disks = [first, second];
     let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push("collections=[{name: default, partitions: 1, replicas: 2, replication: mst}]".to_owned());
@@ -227,9 +223,7 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
-        return println!("skipped, no small file system can be mounted");
-    };
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
     let settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
     let mut nodes = Cluster::prepare(&Setup { partitions: 1, settings, ..Setup::default() });
     nodes[2].set(&format!("node.data_dir={}", disk.data().display()));
@@ -256,7 +250,7 @@ async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_d
 async fn a_node_out_of_inodes_reports_it_restarts_deletes_and_then_accepts_writes_again() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount_with(dir.path().join("disk"), "size=300m,nr_inodes=2000") else {
-        return println!("skipped, no small file system can be mounted");
+        return;
     };
     let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push(format!("node.data_dir={}", disk.data().join("data").display()));

@@ -58,10 +58,14 @@ fn a_slip_in_a_protecting_setting_is_refused_with_the_intended_name() {
 fn a_configuration_file_in_a_variable_is_not_ignored() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
-    let passes = |flags: &[&str]| {
-        odgm_with(&[&["config", "check"], flags].concat(), "", &[("ODGM_CONFIG", path)]).status.success()
-    };
-    assert!(!passes(&[]) && passes(&["--config", path]));
+    let check =
+        |flags: &[&str]| odgm_with(&[&["config", "check"], flags].concat(), "", &[("ODGM_CONFIG", path)]);
+    let refused = check(&[]);
+    assert_eq!(refused.status.code(), Some(1));
+    let cause = "ODGM_CONFIG does not select the configuration file; use --config";
+    assert!(stderr(&refused).contains(cause), "{}", stderr(&refused));
+    let accepted = check(&["--config", path]);
+    assert_eq!((accepted.status.code(), stdout(&accepted).as_str()), (Some(0), "ok\n"));
 }
 
 #[test]

@@ -154,7 +154,7 @@ async fn is_kept(name: &str) {
 /// Sets the node's clock to the time when the data was written, regardless of the real time. A clock that was
 /// set back shifts the expiry times of keys, which counts as a change.
 fn keep_time(node: &mut Cluster, written_unix_s: i64) {
-    let Ok(clocks) = WallClocks::create(node.dir()) else { return };
+    let clocks = WallClocks::create(node.dir()).unwrap();
     // NTP64: the upper 32 bits are whole seconds.
     let now = i64::try_from(TokioRuntime::wall_clock() >> 32).unwrap();
     clocks.set(0, written_unix_s - now).unwrap();

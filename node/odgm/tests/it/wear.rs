@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use odgm_harness::{Node, until};
+
+/// A task that writes at any shorter interval fails the test.
+const QUIET: Duration = Duration::from_secs(31);
 
 /// Returns the size and the time of the last change of everything below a directory.
 fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
@@ -26,11 +29,15 @@ fn a_node_that_writes_only_to_memory_is_small_and_changes_no_file() {
         node.done(&["put", key, "87"]);
         node.done(&["delete", key]);
     }
-    until("no file changes for three seconds", || {
-        let before = files(node.data_dir());
+    let mut known = files(node.data_dir());
+    let mut changed = Instant::now();
+    until("no file changes any more", || {
         node.done(&["put", "poses/robot", "here"]);
-        std::thread::sleep(Duration::from_secs(3));
-        files(node.data_dir()) == before
+        std::thread::sleep(Duration::from_secs(1));
+        if std::mem::replace(&mut known, files(node.data_dir())) != known {
+            changed = Instant::now();
+        }
+        changed.elapsed() > QUIET
     });
     assert!(files(node.data_dir()).values().map(|(bytes, _)| bytes).sum::<u64>() <= 32 << 20);
 }
