@@ -6,11 +6,11 @@
 //! [`CompositeStorage::check`] periodically.
 
 mod activity;
-pub(crate) mod aside;
 mod ballast;
 mod boot;
 mod check;
 pub(crate) mod damage;
+pub(crate) mod damaged_replica;
 mod directory;
 mod disk_space;
 mod disk_watch;
@@ -28,6 +28,7 @@ pub(crate) mod replica_files;
 mod replica_locks;
 mod replicas;
 pub(crate) mod shard;
+pub(crate) mod staging;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,7 +56,6 @@ use crate::data::spill::{MemoryBudget, SpillingData};
 use crate::data::{FjallEngine, MemoryData, SnapshotCapableStorage};
 use crate::disk::{Disk, DiskLock};
 use crate::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage, FjallLog, GroupId, MemoryLog};
-use crate::salvage::staging;
 use crate::snapshot::{FileSnapshots, MemorySnapshots, RaftSnapshotStorage, checkpoints};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};

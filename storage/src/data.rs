@@ -14,6 +14,7 @@ mod batch;
 pub mod checkpoint;
 pub mod expiry;
 pub mod fjall;
+pub(crate) mod hole;
 pub mod index;
 pub mod memory;
 mod merge;

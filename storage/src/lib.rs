@@ -11,12 +11,14 @@
 //! The crate is synchronous and works on raw bytes: it has no knowledge of consensus, networking or async
 //! runtimes. The caller decides which thread may block on the disk.
 
+mod aside;
 pub mod codec;
 pub mod composite;
 pub mod data;
 pub mod disk;
 pub mod doctor;
 pub mod error;
+pub mod fjall_log;
 pub mod log;
 mod repair;
 pub mod salvage;

@@ -6,16 +6,16 @@
 
 pub mod append_log;
 pub mod boot;
-mod cache;
-mod commit;
-mod eviction;
-pub mod fjall_log;
-mod group;
+pub(crate) mod cache;
+pub(crate) mod commit;
+pub(crate) mod eviction;
+pub(crate) mod group;
 pub mod memory_log;
 pub mod options;
+pub(crate) mod piece;
 #[cfg(feature = "testing")]
 pub mod suite;
-mod window;
+pub(crate) mod window;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use crate::fjall_log::{self, FjallLog};
 pub use append_log::AppendLog;
-pub use fjall_log::FjallLog;
 pub use memory_log::MemoryLog;
 pub use options::{AppendLogOptions, FjallLogOptions, SyncPolicy};
 
@@ -72,7 +72,7 @@ pub struct LogEntry {
 /// Returns whether entries must be synced regardless of the [`SyncPolicy`]. This applies to the system shard,
 /// which lists all other shards, and to membership changes, since a replica that lost one could elect itself
 /// under an older membership.
-fn always_synced(group: Option<GroupId>, entries: &[LogEntry]) -> bool {
+pub(crate) fn always_synced(group: Option<GroupId>, entries: &[LogEntry]) -> bool {
     group == Some(SYSTEM) || entries.iter().any(|entry| entry.kind == EntryKind::Membership)
 }
 

@@ -4,10 +4,7 @@
 //!
 //! The result is a new store. Its rows may contradict each other where there are holes, which the layers above repair.
 
-pub(crate) mod found;
-mod replica;
-pub(crate) mod staging;
-
-pub use self::found::{Hole, Piece};
-pub use self::replica::{BulkWriter, DamagedLog, DamagedReplica};
-pub use self::staging::Staged;
+pub use crate::composite::damaged_replica::{BulkWriter, DamagedLog, DamagedReplica};
+pub use crate::composite::staging::Staged;
+pub use crate::data::hole::Hole;
+pub use crate::log::piece::Piece;

@@ -3,6 +3,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs, UdpSocket};
 
+/// zenoh's name for a link over a Unix socket.
+pub(crate) const LOCAL_PROTOCOL: &str = "unixsock-stream";
+
 /// Protocol, host and port of an endpoint.
 struct Address<'a> {
     protocol: &'a str,

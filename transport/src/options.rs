@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 use zenoh::config::EndPoint;
 
 use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::node_identity::NodeIdentity;
 use crate::redact::strip_source_locations;
-use crate::relay::LOCAL_PROTOCOL;
 use crate::settings::ZenohSettings;
 use crate::{Error, Result, endpoint, features, redact, spelling};
 

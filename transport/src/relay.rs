@@ -33,7 +33,7 @@ use tokio::runtime::{Builder, Runtime};
 pub use self::certificate::ServerTls;
 pub use self::failures::{FailureCounts, Failures};
 pub use self::gateway::{Aliases, Gateway};
-pub(crate) use self::local::{LOCAL_PROTOCOL, LocalSocket, SocketDirectory};
+pub(crate) use self::local::{LocalSocket, SocketDirectory};
 pub(crate) use self::route::{Route, single_stream};
 pub(crate) use self::tunnel::Tunnels;
 use crate::{Error, Result};

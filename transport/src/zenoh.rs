@@ -41,8 +41,9 @@ pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_ru
 pub(crate) use self::workarounds::time_range::parse as parse_time_range;
 use self::workarounds::{dialing, presence};
 use crate::cores::Cores;
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
-use crate::relay::{Aliases, Gateway, LOCAL_PROTOCOL, LocalSocket, Tunnels};
+use crate::relay::{Aliases, Gateway, LocalSocket, Tunnels};
 use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler, Session,

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use super::directory::CHECKPOINTS;
 use super::health::Damage;
-use super::{CompositeStorage, LOG, LogBackend, ShardStorage, SnapshotBackend, aside, shard};
+use crate::aside;
+use crate::composite::damaged_replica::{DamagedLog, DamagedReplica};
+use crate::composite::{CompositeStorage, LOG, LogBackend, ShardStorage, SnapshotBackend, shard};
 use crate::data::{Direction, Keyspace};
 use crate::disk::OpenMode;
 use crate::log::GroupId;
-use crate::salvage::{DamagedLog, DamagedReplica};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage};
 use crate::{Error, Result};
 

@@ -4,8 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use super::directory::SHARDS;
-use super::{aside, shard};
 use crate::Result;
+use crate::aside;
+use crate::composite::shard;
 use crate::disk::Disk;
 use crate::log::{AppendOnlyLogStorage, GroupId, wait_durable};
 

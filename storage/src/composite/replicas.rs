@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::directory::SHARDS;
-use super::{CompositeStorage, Layers, LogBackend, aside, removal, shard};
+use crate::aside;
+use crate::composite::{CompositeStorage, Layers, LogBackend, removal, shard};
 use crate::disk::OpenMode;
 use crate::log::{GroupId, wait_durable};
 use crate::unpoisoned::Unpoisoned;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use super::{Finding, Part, Remedy, Report, Severity};
 use crate::composite::{DataBackend, LOG, Layers, LogBackend, SHARDS, SnapshotBackend};
 use crate::disk::{Disk, RealDisk};
-use crate::log::{append_log, fjall_log};
+use crate::fjall_log;
+use crate::log::append_log;
 use crate::{Error, Result};
 
 /// The backends of a directory.

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use super::stopped_replica::{LogSource, Scratch, StoppedReplica};
 use super::{Doctor, replica};
+use crate::aside;
+use crate::composite::damaged_replica::{DamagedLog, DamagedReplica};
 use crate::composite::{
-    CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, aside, damage, is_damage,
-    lost, replica_files,
+    CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, damage, is_damage, lost,
+    replica_files,
 };
 use crate::data::fjall::workarounds::mirror;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine};
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::ReadOnlyLog;
 use crate::log::{FjallLog, GroupId, LogState};
-use crate::salvage::{DamagedLog, DamagedReplica};
 use crate::{Error, Result};
 
 /// Block cache size. Most data is read only once.

@@ -9,8 +9,9 @@ use crate::composite::{LogBackend, LogLayer};
 use crate::data::fjall::corrupt_pointers;
 use crate::data::fjall::workarounds::{journal, mirror, version_files};
 use crate::disk::RealDisk;
+use crate::fjall_log;
 use crate::log::append_log::{self, Examined};
-use crate::log::{AppendLog, AppendOnlyLogStorage, FjallLog, GroupId, fjall_log};
+use crate::log::{AppendLog, AppendOnlyLogStorage, FjallLog, GroupId};
 use crate::{Error, Result};
 
 /// Group of the system shard: a node can't run without it.

@@ -9,7 +9,7 @@ use super::backends::Backends;
 use super::replica::{self, Replica};
 use super::{Doctor, Finding, Part, Remedy, Report, Severity, log};
 use crate::Result;
-use crate::composite::aside::{self, remove};
+use crate::aside::{self, remove};
 use crate::composite::damage::DAMAGED;
 use crate::composite::{Layers, LogLayer};
 use crate::disk::{Disk, OpenMode, RealDisk};

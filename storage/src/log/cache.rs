@@ -8,7 +8,7 @@ use super::LogEntry;
 
 /// A contiguous range of entries. The entries of one append are freed together once none of them is cached.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Cache {
+pub(crate) struct Cache {
     appends: VecDeque<Append>,
     len: usize,
 }
@@ -27,12 +27,12 @@ impl Append {
 }
 
 impl Cache {
-    pub(in crate::log) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Adds entries that follow the last one.
-    pub(in crate::log) fn push(&mut self, entries: Arc<Vec<LogEntry>>) {
+    pub(crate) fn push(&mut self, entries: Arc<Vec<LogEntry>>) {
         if !entries.is_empty() {
             self.len += entries.len();
             self.appends.push_back(Append { cached: 0..entries.len(), entries });
@@ -40,7 +40,7 @@ impl Cache {
     }
 
     /// Drops the oldest entries and returns their accounted size in bytes.
-    pub(in crate::log) fn drop_first(&mut self, count: usize) -> u64 {
+    pub(crate) fn drop_first(&mut self, count: usize) -> u64 {
         self.drop_some(count, VecDeque::front_mut, VecDeque::pop_front, |cached, count| {
             let end = cached.start + count;
             std::mem::replace(&mut cached.start, end)..end
@@ -48,7 +48,7 @@ impl Cache {
     }
 
     /// Drops the newest entries and returns their accounted size in bytes.
-    pub(in crate::log) fn drop_last(&mut self, count: usize) -> u64 {
+    pub(crate) fn drop_last(&mut self, count: usize) -> u64 {
         self.drop_some(count, VecDeque::back_mut, VecDeque::pop_back, |cached, count| {
             let start = cached.end - count;
             start..std::mem::replace(&mut cached.end, start)
@@ -79,7 +79,7 @@ impl Cache {
     }
 
     /// Returns the entries starting at an index.
-    pub(in crate::log) fn from(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
+    pub(crate) fn from(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
         let before = |append: &Append| append.cached().last().is_some_and(|last| last.position.index < index);
         let first = self.appends.partition_point(before);
         let entries = self.appends.range(first..).flat_map(Append::cached);
@@ -87,13 +87,13 @@ impl Cache {
     }
 
     /// Returns the accounted size of all entries in bytes.
-    pub(in crate::log) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.appends.iter().flat_map(Append::cached).map(cost).sum()
     }
 }
 
 /// Returns the accounted size of a cached entry: its payload plus overhead.
-pub(in crate::log) fn cost(entry: &LogEntry) -> u64 {
+pub(crate) fn cost(entry: &LogEntry) -> u64 {
     entry.payload.len() as u64 + 64
 }
 

@@ -10,10 +10,10 @@ use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// Lazy changes are written after this long without an urgent change.
-pub(in crate::log) const IDLE: Duration = Duration::from_millis(100);
+pub(crate) const IDLE: Duration = Duration::from_millis(100);
 
 /// An item queued for the committer.
-pub(in crate::log) trait Waiting {
+pub(crate) trait Waiting {
     /// Returns whether the item can be deferred until something else is written.
     fn is_lazy(&self) -> bool;
     /// Returns whether the item closes the log.
@@ -24,7 +24,7 @@ pub(in crate::log) trait Waiting {
 
 /// The write queue, in call order.
 #[derive(Debug)]
-pub(in crate::log) struct CommitQueue<W> {
+pub(crate) struct CommitQueue<W> {
     state: Mutex<State<W>>,
     wake: Condvar,
     poisoned: OnceLock<Error>,
@@ -54,7 +54,7 @@ enum Rest {
 }
 
 /// The items that the committer drained from the queue.
-pub(in crate::log) struct Taken<W> {
+pub(crate) struct Taken<W> {
     pub items: Vec<W>,
     /// The committer must stop without writing the items.
     pub abandoned: bool,
@@ -63,7 +63,7 @@ pub(in crate::log) struct Taken<W> {
 }
 
 impl<W: Waiting> CommitQueue<W> {
-    pub(in crate::log) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let state =
             State { items: Vec::new(), urgent: false, rest: Rest::Awake, closed: false, abandoned: false };
         CommitQueue { state: Mutex::new(state), wake: Condvar::new(), poisoned: OnceLock::new() }
@@ -77,7 +77,7 @@ impl<W: Waiting> CommitQueue<W> {
     ///
     /// # Errors
     /// Fails if the log is closed or poisoned.
-    pub(in crate::log) fn intake(&self) -> Result<Intake<'_, W>> {
+    pub(crate) fn intake(&self) -> Result<Intake<'_, W>> {
         let state = self.lock();
         match self.poison() {
             Some(error) => Err(error),
@@ -91,7 +91,7 @@ impl<W: Waiting> CommitQueue<W> {
     ///
     /// # Errors
     /// Same as [`CommitQueue::intake`]; also fails if the group was removed.
-    pub(in crate::log) fn enqueue<P, X, I: IntoIterator<Item = W>>(
+    pub(crate) fn enqueue<P, X, I: IntoIterator<Item = W>>(
         &self,
         state: &mut GroupState<P, X>,
         apply: impl FnOnce(&mut GroupState<P, X>) -> I,
@@ -105,17 +105,17 @@ impl<W: Waiting> CommitQueue<W> {
     }
 
     /// Returns the original error of the first failure.
-    pub(in crate::log) fn first_failure(&self) -> Option<Error> {
+    pub(crate) fn first_failure(&self) -> Option<Error> {
         self.poisoned.get().cloned()
     }
 
     /// Returns the first failure as it is reported to later calls.
-    pub(in crate::log) fn poison(&self) -> Option<Error> {
+    pub(crate) fn poison(&self) -> Option<Error> {
         self.poisoned.get().map(|error| Error::Poisoned { cause: error.to_string() })
     }
 
     /// Poisons the log, so that all pending and later calls fail with the returned error.
-    pub(in crate::log) fn fail(&self, error: Error) -> Error {
+    pub(crate) fn fail(&self, error: Error) -> Error {
         tracing::error!(%error, "log failed; no further writes will be acknowledged");
         // Under the lock, so that nothing is queued after the last drain.
         let state = self.lock();
@@ -126,13 +126,13 @@ impl<W: Waiting> CommitQueue<W> {
     }
 
     /// Stops the committer without writing queued items.
-    pub(in crate::log) fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         self.lock().abandoned = true;
         self.wake.notify_all();
     }
 
     /// Drains the queue.
-    pub(in crate::log) fn take(&self) -> Taken<W> {
+    pub(crate) fn take(&self) -> Taken<W> {
         let mut state = self.lock();
         state.urgent = false;
         Taken { items: std::mem::take(&mut state.items), abandoned: state.abandoned, closed: state.closed }
@@ -141,7 +141,7 @@ impl<W: Waiting> CommitQueue<W> {
     /// Waits until there is something to write. Returns `true` if no urgent item arrived within the idle
     /// timeout. The timeout applies only if a lazy item is queued or the log is `unmarked`, i.e. its last
     /// write is not yet recorded as durable on disk.
-    pub(in crate::log) fn rest(&self, unmarked: bool) -> bool {
+    pub(crate) fn rest(&self, unmarked: bool) -> bool {
         let mut state = self.lock();
         loop {
             if state.urgent || state.abandoned || self.poisoned.get().is_some() {
@@ -165,7 +165,7 @@ impl<W: Waiting> CommitQueue<W> {
 }
 
 /// A guard for adding items to the queue. Dropping it wakes the committer.
-pub(in crate::log) struct Intake<'a, W: Waiting> {
+pub(crate) struct Intake<'a, W: Waiting> {
     queue: &'a CommitQueue<W>,
     /// `None` only during drop.
     state: Option<MutexGuard<'a, State<W>>>,
@@ -173,7 +173,7 @@ pub(in crate::log) struct Intake<'a, W: Waiting> {
 }
 
 impl<W: Waiting> Intake<'_, W> {
-    pub(in crate::log) fn push(&mut self, item: W) {
+    pub(crate) fn push(&mut self, item: W) {
         let Some(state) = &mut self.state else { return };
         let lazy = item.is_lazy();
         state.urgent |= !lazy;
@@ -197,7 +197,7 @@ impl<W: Waiting> Drop for Intake<'_, W> {
 }
 
 /// Fails the callbacks of all items with `error`.
-pub(in crate::log) fn refuse<W: Waiting>(items: impl IntoIterator<Item = W>, error: &Error) {
+pub(crate) fn refuse<W: Waiting>(items: impl IntoIterator<Item = W>, error: &Error) {
     for durable in items.into_iter().filter_map(W::into_durable) {
         durable(Err(error.clone()));
     }

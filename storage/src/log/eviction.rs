@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A group whose newest entries are cached.
-pub(in crate::log) trait CachingGroup {
+pub(crate) trait CachingGroup {
     /// Evicts cached entries up to an index and returns their accounted size in bytes.
     fn evict(&self, upto: u64) -> u64;
     /// Returns whether any entry up to this index is cached.
@@ -17,18 +17,18 @@ const FEW: usize = 1024;
 
 /// Written entries that may be evicted, oldest first, stored as the group and last index of each append.
 #[derive(Debug)]
-pub(in crate::log) struct Evictable<G> {
+pub(crate) struct Evictable<G> {
     appends: VecDeque<(Arc<G>, u64)>,
     /// Length above which appends that have since been purged are pruned.
     most: usize,
 }
 
 impl<G: CachingGroup> Evictable<G> {
-    pub(in crate::log) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Evictable { appends: VecDeque::new(), most: FEW }
     }
 
-    pub(in crate::log) fn push(&mut self, group: Arc<G>, last: u64) {
+    pub(crate) fn push(&mut self, group: Arc<G>, last: u64) {
         self.appends.push_back((group, last));
         if self.appends.len() > self.most {
             self.appends.retain(|(group, upto)| group.caches(*upto));
@@ -36,12 +36,12 @@ impl<G: CachingGroup> Evictable<G> {
         }
     }
 
-    pub(in crate::log) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.appends.clear();
     }
 
     /// Evicts entries until the cache is within its limit.
-    pub(in crate::log) fn evict(&mut self, cached_bytes: &AtomicU64, most: u64) {
+    pub(crate) fn evict(&mut self, cached_bytes: &AtomicU64, most: u64) {
         while cached_bytes.load(Ordering::Relaxed) > most {
             let Some((group, upto)) = self.appends.pop_front() else { break };
             cached_bytes.fetch_sub(group.evict(upto), Ordering::Relaxed);

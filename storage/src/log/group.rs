@@ -13,14 +13,14 @@ use crate::unpoisoned::Unpoisoned;
 
 /// One group of a log. `P` is the location of a written entry and `X` is backend-specific state.
 #[derive(Debug)]
-pub(in crate::log) struct Group<P, X> {
+pub(crate) struct Group<P, X> {
     pub id: GroupId,
     state: Mutex<GroupState<P, X>>,
 }
 
 /// The state of a group.
 #[derive(Debug)]
-pub(in crate::log) struct GroupState<P, X> {
+pub(crate) struct GroupState<P, X> {
     pub window: Window<P>,
     pub vote: Option<Bytes>,
     pub committed: Option<LogPosition>,
@@ -31,11 +31,11 @@ pub(in crate::log) struct GroupState<P, X> {
 }
 
 impl<P, X> Group<P, X> {
-    pub(in crate::log) fn new(id: GroupId, state: GroupState<P, X>) -> Self {
+    pub(crate) fn new(id: GroupId, state: GroupState<P, X>) -> Self {
         Group { id, state: Mutex::new(state) }
     }
 
-    pub(in crate::log) fn lock(&self) -> MutexGuard<'_, GroupState<P, X>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, GroupState<P, X>> {
         self.state.lock().unpoisoned()
     }
 }
@@ -64,7 +64,7 @@ impl<P, X: Default> Default for GroupState<P, X> {
 }
 
 impl<P, X> GroupState<P, X> {
-    pub(in crate::log) fn holds_a_record(&self) -> bool {
+    pub(crate) fn holds_a_record(&self) -> bool {
         self.vote.is_some()
             || self.committed.is_some()
             || self.window.purged.is_some()

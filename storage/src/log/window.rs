@@ -13,7 +13,7 @@ use crate::{Error, Result};
 
 /// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum EntryLocation<P> {
+pub(crate) enum EntryLocation<P> {
     /// Queued by the append with this stamp; its bytes are in the cache.
     Queued(u32),
     /// Written at this location.
@@ -22,7 +22,7 @@ pub(in crate::log) enum EntryLocation<P> {
 
 /// An entry in the index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct EntryRef<P> {
+pub(crate) struct EntryRef<P> {
     pub term: u64,
     pub kind: EntryKind,
     pub payload_bytes: u32,
@@ -31,7 +31,7 @@ pub(in crate::log) struct EntryRef<P> {
 
 /// The entries of a group; `P` is the location of a written entry.
 #[derive(Debug)]
-pub(in crate::log) struct Window<P> {
+pub(crate) struct Window<P> {
     pub purged: Option<LogPosition>,
     /// Index of `entries[0]`.
     pub first: u64,
@@ -68,7 +68,7 @@ impl<P> Default for Window<P> {
 impl<P: Copy + PartialEq> Window<P> {
     /// Builds a window from recovered entries, which are contiguous and follow `purged`, or start at `first`
     /// if nothing was purged.
-    pub(in crate::log) fn recovered(
+    pub(crate) fn recovered(
         purged: Option<LogPosition>,
         first: u64,
         entries: VecDeque<EntryRef<P>>,
@@ -77,20 +77,20 @@ impl<P: Copy + PartialEq> Window<P> {
         Window { purged, first, entries, payload_bytes, ..Window::default() }
     }
 
-    pub(in crate::log) fn next_index(&self) -> u64 {
+    pub(crate) fn next_index(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
 
-    pub(in crate::log) fn cached_from(&self) -> u64 {
+    pub(crate) fn cached_from(&self) -> u64 {
         self.next_index() - self.cache.len() as u64
     }
 
     /// Returns whether any entry up to this index is cached.
-    pub(in crate::log) fn caches(&self, upto: u64) -> bool {
+    pub(crate) fn caches(&self, upto: u64) -> bool {
         self.cache.len() > 0 && self.cached_from() <= upto
     }
 
-    pub(in crate::log) fn bounds(&self) -> LogState {
+    pub(crate) fn bounds(&self) -> LogState {
         let last = self
             .entries
             .back()
@@ -99,7 +99,7 @@ impl<P: Copy + PartialEq> Window<P> {
         LogState { purged: self.purged, last }
     }
 
-    pub(in crate::log) fn statistics(&self) -> LogStatistics {
+    pub(crate) fn statistics(&self) -> LogStatistics {
         let entries = self.entries.len() as u64;
         LogStatistics {
             first_index: (entries > 0).then_some(self.first),
@@ -112,7 +112,7 @@ impl<P: Copy + PartialEq> Window<P> {
         }
     }
 
-    pub(in crate::log) fn get(&self, index: u64) -> Option<&EntryRef<P>> {
+    pub(crate) fn get(&self, index: u64) -> Option<&EntryRef<P>> {
         self.entries.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
@@ -121,12 +121,12 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Checks that entries follow the last one. A log that was never purged may start at any index.
-    pub(in crate::log) fn check_follows(&self, entries: &[LogEntry]) -> Result<()> {
+    pub(crate) fn check_follows(&self, entries: &[LogEntry]) -> Result<()> {
         check_follows(self.bounds().last, entries)
     }
 
     /// Appends entries that follow the last one; their bytes are shared, not copied.
-    pub(in crate::log) fn append(&mut self, entries: &Arc<Vec<LogEntry>>) {
+    pub(crate) fn append(&mut self, entries: &Arc<Vec<LogEntry>>) {
         let Some(head) = entries.first() else { return };
         if self.entries.is_empty() {
             self.first = head.position.index;
@@ -146,7 +146,7 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Drops the entries above `last` and returns the cache bytes freed.
-    pub(in crate::log) fn truncate_after(&mut self, last: Option<u64>) -> u64 {
+    pub(crate) fn truncate_after(&mut self, last: Option<u64>) -> u64 {
         let keep_to = last.map_or(0, |last| last.saturating_add(1));
         self.stamp = self.stamp.wrapping_add(1);
         let kept = keep_to.saturating_sub(self.first).min(self.entries.len() as u64) as usize;
@@ -157,7 +157,7 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Drops the entries up to `upto` and returns the cache bytes freed.
-    pub(in crate::log) fn purge(&mut self, upto: LogPosition) -> u64 {
+    pub(crate) fn purge(&mut self, upto: LogPosition) -> u64 {
         let cached_from = self.cached_from();
         let end = upto.index.saturating_add(1).clamp(self.first, self.next_index());
         let dropped = self.entries.drain(..(end - self.first) as usize);
@@ -174,7 +174,7 @@ impl<P: Copy + PartialEq> Window<P> {
 
     /// Adds the entries in `from..to`, which must all be cached, to `into` while they fit in `remaining` payload
     /// bytes. If `into` is empty, the first entry is always added.
-    pub(in crate::log) fn take_cached(
+    pub(crate) fn take_cached(
         &self,
         from: u64,
         to: u64,
@@ -192,12 +192,12 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Returns the accounted size of the cache in bytes.
-    pub(in crate::log) fn cached_bytes(&self) -> u64 {
+    pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.bytes()
     }
 
     /// Evicts written entries up to `upto` from the cache and returns the bytes freed.
-    pub(in crate::log) fn evict(&mut self, upto: u64) -> u64 {
+    pub(crate) fn evict(&mut self, upto: u64) -> u64 {
         let is_written =
             |index: &u64| matches!(self.get(*index), Some(EntryRef { at: EntryLocation::At(_), .. }));
         let written = (self.cached_from()..upto.saturating_add(1)).take_while(is_written).count();
@@ -205,7 +205,7 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Records the location of a written entry, unless it was truncated after being queued.
-    pub(in crate::log) fn written(&mut self, index: u64, stamp: u32, at: P) {
+    pub(crate) fn written(&mut self, index: u64, stamp: u32, at: P) {
         if let Some(entry) = self.get_mut(index)
             && entry.at == EntryLocation::Queued(stamp)
         {
@@ -214,7 +214,7 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 
     /// Records the new location of a moved entry, unless it was dropped in the meantime.
-    pub(in crate::log) fn moved(&mut self, index: u64, from: P, to: P) {
+    pub(crate) fn moved(&mut self, index: u64, from: P, to: P) {
         if let Some(entry) = self.get_mut(index)
             && entry.at == EntryLocation::At(from)
         {
@@ -224,7 +224,7 @@ impl<P: Copy + PartialEq> Window<P> {
 }
 
 /// Checks that entries are consecutive and follow `last`, if any.
-pub(in crate::log) fn check_follows(last: Option<LogPosition>, entries: &[LogEntry]) -> Result<()> {
+pub(crate) fn check_follows(last: Option<LogPosition>, entries: &[LogEntry]) -> Result<()> {
     let mut expected = last.map(|last| last.index.saturating_add(1));
     for entry in entries {
         let found = entry.position.index;
@@ -240,7 +240,7 @@ pub(in crate::log) fn check_follows(last: Option<LogPosition>, entries: &[LogEnt
 }
 
 /// Checks that a truncation does not reach into the purged range.
-pub(in crate::log) fn check_truncates(purged: Option<LogPosition>, last: Option<u64>) -> Result<()> {
+pub(crate) fn check_truncates(purged: Option<LogPosition>, last: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if last.is_none_or(|last| last < purged.index) => {
             Err(Error::Gap { expected: purged.index, found: last.unwrap_or(0) })

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SnapshotMeta;
-use crate::composite::aside::move_aside;
+use crate::aside::move_aside;
 use crate::data::CheckpointManifest;
 use crate::disk::RealDisk;
 use crate::{Error, Result, codec};

@@ -12,9 +12,6 @@ use std::sync::OnceLock;
 
 use tempfile::TempDir;
 
-/// zenoh's name for a link over a Unix socket.
-pub(crate) const LOCAL_PROTOCOL: &str = "unixsock-stream";
-
 /// A private directory in which one socket is to be bound.
 #[derive(Debug)]
 pub(crate) struct SocketDirectory(TempDir);

@@ -13,12 +13,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::handshake::{self, Frame, Outcome};
-use super::local::{LOCAL_PROTOCOL, LocalSocket, SocketDirectory};
 use super::refusal::{self, TlsFailure};
 use super::route::{Protocol, Route, single_stream};
 use super::stream::{self, Stream};
 use super::{certificate, copy, runtime, settings, tls, wait_for};
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::SessionOptions;
+use crate::relay::local::{LocalSocket, SocketDirectory};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 

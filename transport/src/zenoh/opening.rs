@@ -7,9 +7,10 @@ use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder, ZRuntime
 
 use super::error::session_error;
 use super::workarounds::links::TransportGuard;
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::redact::{strip_source_locations, without_private_keys};
-use crate::relay::{LOCAL_PROTOCOL, LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
+use crate::relay::{LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
 use crate::{Error, Result};
 
 /// Delay before a client that reached no node retries.

@@ -173,21 +173,44 @@ fn no_files_form_an_import_cycle() {
     for (folder, part) in others.map(|folder| (folder, "crate")).chain(server) {
         let files = uses(folder);
         let modules = files.iter().filter(|(module, _)| module.starts_with(part));
-        let mut left: BTreeMap<String, BTreeSet<String>> = modules
+        let imports = modules
             .map(|(module, uses)| {
                 let used = uses.takes.iter().map(|path| home(&files, path));
                 (module.clone(), used.filter(|used| used != module && used.starts_with(part)).collect())
             })
             .collect();
-        assert!(!left.is_empty(), "{folder} has no {part}");
-        // A module that imports none of the remaining modules is not part of a cycle.
-        while let Some(free) = left.iter().find(|(_, used)| used.is_empty()).map(|(module, _)| module.clone())
-        {
-            left.remove(&free);
-            left.values_mut().for_each(|used| _ = used.remove(&free));
-        }
-        assert!(left.is_empty(), "an import cycle in {folder}, and the files that depend on it: {left:#?}");
+        assert_no_cycle(&format!("{part} of {folder}"), imports);
     }
+}
+
+#[test]
+fn the_top_level_folders_of_each_crate_form_layers() {
+    let top = |module: &str| module.split("::").nth(1).map(str::to_owned);
+    for folder in PRODUCT {
+        let files = uses(folder);
+        let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
+        for (module, uses) in &files {
+            let Some(own) = top(module) else { continue };
+            let used = uses.takes.iter().filter_map(|path| top(&home(&files, path)));
+            imports.entry(own.clone()).or_default().extend(used.filter(|used| *used != own));
+        }
+        assert_no_cycle(folder, imports);
+    }
+}
+
+#[track_caller]
+fn assert_no_cycle(place: &str, mut imports: BTreeMap<String, BTreeSet<String>>) {
+    assert!(!imports.is_empty(), "{place} has no modules");
+    // A module that imports none of the remaining modules is not part of a cycle.
+    while let Some(free) = imports.iter().find(|(_, used)| used.is_empty()).map(|(module, _)| module.clone())
+    {
+        imports.remove(&free);
+        imports.values_mut().for_each(|used| _ = used.remove(&free));
+    }
+    assert!(
+        imports.is_empty(),
+        "an import cycle in {place}, and the modules that depend on it: {imports:#?}"
+    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::pointer;
 use super::workarounds::table_files::{self, TableFile, TableIndex, Version};
 use crate::Result;
 use crate::data::Keyspace;
-use crate::salvage::found::Hole;
+use crate::data::hole::Hole;
 
 /// Unreadable blocks of a table.
 struct Gap {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::{MEMORY_LOG, refused};
-use crate::composite::{Layers, LogBackend, LogLayer, aside};
+use crate::aside;
+use crate::composite::{Layers, LogBackend, LogLayer};
 use crate::disk::{Disk, RealDisk};
 use crate::doctor::backends::files;
 use crate::doctor::{Doctor, Severity, log};

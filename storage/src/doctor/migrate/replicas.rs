@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use super::{MEMORY_LOG, refused};
 use crate::Result;
-use crate::composite::{DataBackend, Layers, LogBackend, SnapshotBackend, aside, replica_files};
+use crate::aside;
+use crate::composite::{DataBackend, Layers, LogBackend, SnapshotBackend, replica_files};
 use crate::data::{ApplicationDataStorage, DataStoreOptions, Direction, FjallEngine, Keyspace, MemoryData};
 use crate::disk::RealDisk;
 use crate::doctor::Doctor;

@@ -13,9 +13,9 @@ use super::segments;
 use crate::Result;
 use crate::disk::RealDisk;
 use crate::disk::lenient::{read_file, read_range};
+use crate::log::piece::Piece;
 use crate::log::{EntryKind, GroupId, LogEntry, LogPosition};
 use crate::repair::one_bit;
-use crate::salvage::found::Piece;
 
 /// The readable records of all groups.
 #[derive(Debug, Default)]

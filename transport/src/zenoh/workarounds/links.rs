@@ -38,7 +38,7 @@ use zenoh_transport::{
 use super::follower::Follower;
 use super::succession::{self, Succession, Tenure};
 use crate::endpoint;
-use crate::relay::LOCAL_PROTOCOL;
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
 
 /// Time after the first link during which further links may join a transport; peers dial each other at about

@@ -10,7 +10,7 @@
 //!   drain. There are always two workers.
 //! - A read starts at the first existing index, never in the purged range.
 //!
-//! This log is slower than [`super::AppendLog`] and writes more (docs/internals/formats/log.md). It has no reserve, so
+//! This log is slower than [`crate::log::AppendLog`] and writes more (docs/internals/formats/log.md). It has no reserve, so
 //! a full disk poisons it.
 
 mod database;
@@ -37,10 +37,10 @@ use self::mark::Mark;
 use self::queue::{Change, Queued};
 use self::shared::FjallLogShared;
 use self::writer::Writer;
-use super::options::FjallLogOptions;
-use super::{AppendOnlyLogStorage, Durable, GroupId, LogSpace, RaftLogStorage, wait_durable};
 use crate::data::fjall::workarounds::{journal, version_files};
 use crate::disk::{Disk, write_again};
+use crate::log::options::FjallLogOptions;
+use crate::log::{AppendOnlyLogStorage, Durable, GroupId, LogSpace, RaftLogStorage, wait_durable};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::replica::DamagedReplica;
-use crate::composite::{DataBackend, Layers, SHARDS, aside, replica_files, shard};
+use crate::aside;
+use crate::composite::damaged_replica::DamagedReplica;
+use crate::composite::{DataBackend, Layers, SHARDS, replica_files, shard};
 use crate::data::fjall::sync_dir;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine, SnapshotCapableStorage};
+use crate::disk::lenient::read_file;
 use crate::disk::{Disk, RealDisk};
 use crate::log::{AppendOnlyLogStorage, wait_durable};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
@@ -80,7 +82,7 @@ impl Staged {
                 replica_files::write(&RealDisk, &self.dir, mark, b"")?;
             }
         }
-        replica.log.damaged_files().iter().try_for_each(|segment| aside::copy_aside(root, segment))?;
+        replica.log.damaged_files().iter().try_for_each(|segment| copy_aside(root, segment))?;
         sync_dir(&self.dir)?;
         let committed = root.join(COMMITTED).join(self.dir.file_name().unwrap_or_default());
         RealDisk.create_dir_all(&committed)?;
@@ -134,4 +136,16 @@ pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Resul
         .iter()
         .filter(|dir| dir.exists())
         .try_for_each(|dir| aside::remove(dir))
+}
+
+/// Keeps a copy of a file that stays in use, unless one with its name is kept already.
+fn copy_aside(dir: &Path, path: &Path) -> Result<()> {
+    let target = dir.join(aside::ASIDE).join(path.strip_prefix(dir).unwrap_or(path));
+    if target.exists() {
+        return Ok(());
+    }
+    let parent = target.parent().unwrap_or(dir);
+    RealDisk.create_dir_all(parent)?;
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    replica_files::write(&RealDisk, parent, &name, &read_file(path)?)
 }

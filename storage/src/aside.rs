@@ -4,11 +4,10 @@
 use std::path::Path;
 
 use crate::data::fjall::sync_dir;
-use crate::disk::lenient::read_file;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
 
-const ASIDE: &str = "damaged";
+pub(crate) const ASIDE: &str = "damaged";
 
 /// Durably quarantines a file or directory of the data directory `dir`. Returns a description of the move.
 pub(crate) fn move_aside(dir: &Path, path: &Path) -> Result<String> {
@@ -29,18 +28,6 @@ pub(crate) fn move_aside(dir: &Path, path: &Path) -> Result<String> {
     }
     path.parent().map_or(Ok(()), sync_dir)?;
     Ok(format!("moved {} to {}", path.display(), target.display()))
-}
-
-/// Keeps a copy of a file that stays in use, unless one with its name is kept already.
-pub(crate) fn copy_aside(dir: &Path, path: &Path) -> Result<()> {
-    let target = dir.join(ASIDE).join(path.strip_prefix(dir).unwrap_or(path));
-    if target.exists() {
-        return Ok(());
-    }
-    let parent = target.parent().unwrap_or(dir);
-    RealDisk.create_dir_all(parent)?;
-    let name = target.file_name().unwrap_or_default().to_string_lossy();
-    super::replica_files::write(&RealDisk, parent, &name, &read_file(path)?)
 }
 
 /// Durably removes a file, or a directory and its contents.

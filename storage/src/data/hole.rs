@@ -1,9 +1,8 @@
-//! What the reader of a damaged replica reports.
+//! What the reader of a damaged store has lost.
 
 use bytes::Bytes;
 
 use crate::data::Keyspace;
-use crate::log::LogEntry;
 
 /// A range of keys in which rows were lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,15 +34,4 @@ impl Hole {
             && self.from.as_ref().is_none_or(|from| from <= key)
             && self.to.as_ref().is_none_or(|to| key <= to)
     }
-}
-
-/// A part of the log of a group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece {
-    /// An entry as it was written.
-    Intact(LogEntry),
-    /// An entry whose payload has wrong bytes. It is only a hint at the keys that were written.
-    Damaged(LogEntry),
-    /// Entries are, or may be, missing here.
-    Missing,
 }

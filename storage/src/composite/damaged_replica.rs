@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::found::{Hole, Piece};
 use crate::composite::{DataBackend, Layers, is_damage, replica_files};
 use crate::data::fjall::{log_journal, salvage};
+use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::SalvagedLog;
+use crate::log::piece::Piece;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogPosition};
 use crate::snapshot::{SnapshotFile, checkpoints};
 use crate::{Error, Result};
