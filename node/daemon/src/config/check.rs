@@ -1,6 +1,7 @@
 //! Validates the values of a configuration beyond what their types enforce.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
 use figment::Figment;
@@ -26,19 +27,7 @@ impl Faults {
         self.0.push(Fault { path: key.split('.').map(str::to_owned).collect(), problem: problem.into() });
     }
 
-    fn size(&mut self, key: &str, value: Size, least: Size, most: Size) {
-        if value < least || value > most {
-            self.add(key, format!("must be between {least} and {most}"));
-        }
-    }
-
-    fn period(&mut self, key: &str, value: Period, least: Period, most: Period) {
-        if value < least || value > most {
-            self.add(key, format!("must be between {least} and {most}"));
-        }
-    }
-
-    fn number(&mut self, key: &str, value: u64, least: u64, most: u64) {
+    fn between<T: Ord + Display>(&mut self, key: &str, value: T, least: T, most: T) {
         if value < least || value > most {
             self.add(key, format!("must be between {least} and {most}"));
         }
@@ -125,7 +114,7 @@ impl Configuration {
                 "must be a key without * $ ? # and without segments that are empty or begin with @",
             );
         }
-        faults.number("cluster.expected_nodes", self.cluster.expected_nodes.into(), 1, 1000);
+        faults.between("cluster.expected_nodes", self.cluster.expected_nodes, 1, 1000);
         faults.name("cluster.bootstrap", &self.cluster.bootstrap);
         let alone = self.cluster.expected_nodes == 1 && self.cluster.peers.is_empty();
         if alone && self.cluster.bootstrap != self.node.name {
@@ -194,10 +183,10 @@ impl Configuration {
     fn check_http(&self, faults: &mut Faults) {
         let mut limits = self.http.limits;
         for (key, count) in limits.counts() {
-            faults.number(key, (*count).into(), 1, 1_000_000);
+            faults.between(key, *count, 1, 1_000_000);
         }
-        faults.size("http.limits.body_bytes", limits.body_bytes, Size::mib(1), Size::mib(1 << 20));
-        faults.size("http.limits.response_bytes", limits.response_bytes, Size::mib(1), Size::mib(1 << 20));
+        faults.between("http.limits.body_bytes", limits.body_bytes, Size::mib(1), Size::mib(1 << 20));
+        faults.between("http.limits.response_bytes", limits.response_bytes, Size::mib(1), Size::mib(1 << 20));
         let port = self.http.listen.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
             faults.add("http.listen", "must be host:port, such as 127.0.0.1:8090");
@@ -292,9 +281,9 @@ impl Configuration {
     fn check_storage(&self, faults: &mut Faults) {
         let storage = &self.storage;
         let segment = storage.log.segment_bytes;
-        faults.size("storage.log.segment_bytes", segment, Size::mib(1), Size::mib(1024));
-        faults.number("storage.log.max_entries", storage.log.max_entries, 1000, u64::MAX);
-        faults.size("storage.log.cache_bytes", storage.log.cache_bytes, Size::mib(1), Size::mib(1 << 30));
+        faults.between("storage.log.segment_bytes", segment, Size::mib(1), Size::mib(1024));
+        faults.between("storage.log.max_entries", storage.log.max_entries, 1000, u64::MAX);
+        faults.between("storage.log.cache_bytes", storage.log.cache_bytes, Size::mib(1), Size::mib(1 << 30));
 
         let snapshot = &storage.snapshot;
         match snapshot.compression {
@@ -306,11 +295,11 @@ impl Configuration {
             }
             Compression::Zstd | Compression::Gzip | Compression::Lz4 | Compression::None => {}
         }
-        faults.number("storage.snapshot.retain.count", snapshot.retain.count.into(), 1, 1000);
+        faults.between("storage.snapshot.retain.count", snapshot.retain.count, 1, 1000);
         let age = (Period::from_secs(1), Period::from_secs(36_500 * DAY));
-        faults.period("storage.snapshot.retain.age", snapshot.retain.age, age.0, age.1);
+        faults.between("storage.snapshot.retain.age", snapshot.retain.age, age.0, age.1);
         let bytes = (Size::mib(1), Size::mib(1 << 30));
-        faults.size("storage.snapshot.retain.bytes", snapshot.retain.bytes, bytes.0, bytes.1);
+        faults.between("storage.snapshot.retain.bytes", snapshot.retain.bytes, bytes.0, bytes.1);
 
         let data = &storage.data;
         // At startup, in-memory data is restored from the stored snapshot and the log that follows it.
@@ -321,19 +310,19 @@ impl Configuration {
             let problem = "must be compressed_file with data in memory and a log on disk: a restart requires the stored snapshot";
             faults.add("storage.snapshot.backend", problem);
         }
-        faults.size("storage.data.cache_bytes", data.cache_bytes, Size::mib(1), bytes.1);
-        faults.size("storage.data.write_buffer_bytes", data.write_buffer_bytes, Size::mib(8), bytes.1);
-        faults.size("storage.data.max_bytes", data.max_bytes, Size::mib(1), bytes.1);
+        faults.between("storage.data.cache_bytes", data.cache_bytes, Size::mib(1), bytes.1);
+        faults.between("storage.data.write_buffer_bytes", data.write_buffer_bytes, Size::mib(8), bytes.1);
+        faults.between("storage.data.max_bytes", data.max_bytes, Size::mib(1), bytes.1);
         if self.memory_bytes != Size(0) {
-            faults.size("storage.memory_bytes", self.memory_bytes, Size::mib(1), bytes.1);
+            faults.between("storage.memory_bytes", self.memory_bytes, Size::mib(1), bytes.1);
         }
         let health = (Period::from_millis(100), Period::from_secs(DAY));
-        faults.period("storage.health_interval", storage.health_interval, health.0, health.1);
+        faults.between("storage.health_interval", storage.health_interval, health.0, health.1);
     }
 
     fn check_limits(&self, faults: &mut Faults) {
         let raft = &self.raft;
-        faults.period("raft.heartbeat", raft.heartbeat, Period::from_millis(10), Period::from_secs(10));
+        faults.between("raft.heartbeat", raft.heartbeat, Period::from_millis(10), Period::from_secs(10));
         let least = Duration::saturating_mul(raft.heartbeat.duration(), 2);
         if raft.election.min.duration() < least || raft.election.max <= raft.election.min {
             faults.add(
@@ -347,10 +336,15 @@ impl Configuration {
             faults.add("raft.election", "must be at most 60s");
         }
         let limits = &self.limits;
-        faults.size("limits.value_bytes", limits.value_bytes, Size(1), Size::mib(8));
-        faults.size("limits.inflight_bytes", limits.inflight_bytes, limits.value_bytes, Size::mib(1 << 20));
-        faults.period("limits.rid_window", limits.rid_window, Period::from_secs(1), Period::from_secs(DAY));
-        faults.number("limits.replicas_per_node", limits.replicas_per_node.into(), 1, 65_536);
+        faults.between("limits.value_bytes", limits.value_bytes, Size(1), Size::mib(8));
+        faults.between(
+            "limits.inflight_bytes",
+            limits.inflight_bytes,
+            limits.value_bytes,
+            Size::mib(1 << 20),
+        );
+        faults.between("limits.rid_window", limits.rid_window, Period::from_secs(1), Period::from_secs(DAY));
+        faults.between("limits.replicas_per_node", limits.replicas_per_node, 1, 65_536);
     }
 
     fn check_collections(&self, faults: &mut Faults) {
