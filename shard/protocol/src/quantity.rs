@@ -141,16 +141,6 @@ impl fmt::Display for PeriodRange {
     }
 }
 
-struct Forms {
-    forms: &'static str,
-}
-
-impl de::Expected for Forms {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.forms)
-    }
-}
-
 struct TextOrBytes;
 
 impl de::Visitor<'_> for TextOrBytes {
@@ -167,11 +157,11 @@ impl de::Visitor<'_> for TextOrBytes {
     fn visit_i64<E: de::Error>(self, bytes: i64) -> Result<Size, E> {
         u64::try_from(bytes)
             .map(Size)
-            .map_err(|_| E::invalid_value(de::Unexpected::Signed(bytes), &Forms { forms: SIZE_FORMS }))
+            .map_err(|_| E::invalid_value(de::Unexpected::Signed(bytes), &SIZE_FORMS))
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Size, E> {
-        text.parse().map_err(|forms| E::invalid_value(de::Unexpected::Str(text), &Forms { forms }))
+        text.parse().map_err(|forms| E::invalid_value(de::Unexpected::Str(text), &forms))
     }
 }
 
@@ -191,7 +181,7 @@ impl<T: FromStr<Err = &'static str>> de::Visitor<'_> for Text<T> {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(|forms| E::invalid_value(de::Unexpected::Str(text), &Forms { forms }))
+        text.parse().map_err(|forms| E::invalid_value(de::Unexpected::Str(text), &forms))
     }
 }
 
