@@ -3,12 +3,13 @@
 //! Writes count as durable immediately: callbacks fire within the call. A node that uses this log gets a new
 //! identity at each start.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use super::window::{check_follows, check_truncates};
+use super::group::GroupState;
+use super::window::check_truncates;
 use super::{
     AppendOnlyLogStorage, Durable, GroupId, LogEntry, LogPosition, LogSpace, LogState, LogStatistics,
     RaftLogStorage,
@@ -64,7 +65,7 @@ impl AppendOnlyLogStorage for MemoryLog {
                 Err(Error::Closed)
             } else {
                 if let Some(group) = inner.groups.remove(&id) {
-                    *group.lock() = State { gone: Some(Gone::Removed), ..State::default() };
+                    *group.lock() = State { own: Some(Gone::Removed), ..State::default() };
                 }
                 Ok(())
             }
@@ -99,7 +100,7 @@ impl AppendOnlyLogStorage for MemoryLog {
         }
         inner.closed = true;
         for group in inner.groups.values() {
-            group.lock().gone = Some(Gone::Closed);
+            group.lock().own = Some(Gone::Closed);
         }
         Ok(())
     }
@@ -112,43 +113,13 @@ struct MemoryGroup {
     state: Mutex<State>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    purged: Option<LogPosition>,
-    entries: VecDeque<LogEntry>,
-    vote: Option<Bytes>,
-    committed: Option<LogPosition>,
-    gone: Option<Gone>,
-    payload_bytes: u64,
-    /// Number of purged entries.
-    compacted: u64,
-    appended: u64,
-    appended_bytes: u64,
-}
+/// No entry is ever evicted from the cache of the window.
+type State = GroupState<(), Option<Gone>>;
 
 #[derive(Debug, Clone, Copy)]
 enum Gone {
     Removed,
     Closed,
-}
-
-impl State {
-    fn holds_a_record(&self) -> bool {
-        self.vote.is_some() || self.committed.is_some() || self.bounds() != LogState::default()
-    }
-
-    fn bounds(&self) -> LogState {
-        let last = self.entries.back().map(|entry| entry.position).or(self.purged);
-        LogState { purged: self.purged, last }
-    }
-
-    fn first_index(&self) -> u64 {
-        match (self.entries.front(), self.purged) {
-            (Some(entry), _) => entry.position.index,
-            (None, Some(purged)) => purged.index.saturating_add(1),
-            (None, None) => 0,
-        }
-    }
 }
 
 impl MemoryGroup {
@@ -158,7 +129,7 @@ impl MemoryGroup {
 
     fn open(&self) -> Result<MutexGuard<'_, State>> {
         let state = self.lock();
-        match state.gone {
+        match state.own {
             None => Ok(state),
             Some(Gone::Closed) => Err(Error::Closed),
             Some(Gone::Removed) => Err(Error::NotFound { what: format!("group {}", self.id.0) }),
@@ -168,67 +139,41 @@ impl MemoryGroup {
 
 impl RaftLogStorage for MemoryGroup {
     fn state(&self) -> LogState {
-        self.lock().bounds()
+        self.lock().window.bounds()
     }
 
     fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
         let mut state = self.open()?;
-        check_follows(state.bounds().last, &entries)?;
-        let found = (state.entries.len() + entries.len()) as u64;
+        state.window.check_follows(&entries)?;
+        let found = (state.window.entries.len() + entries.len()) as u64;
         if found > self.max_entries {
             let what = format!("max_entries of group {} above its purge point", self.id.0);
             return Err(Error::LimitReached { what, limit: self.max_entries });
         }
-        state.appended += entries.len() as u64;
-        let bytes: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-        state.appended_bytes += bytes;
-        state.payload_bytes += bytes;
-        state.entries.extend(entries);
+        state.window.append(&Arc::new(entries));
         drop(state);
         durable(Ok(()));
         Ok(())
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
-        let state = self.lock();
-        let mut entries: Vec<LogEntry> = Vec::new();
-        let mut remaining = max_bytes;
-        let skip = usize::try_from(from.saturating_sub(state.first_index())).unwrap_or(usize::MAX);
-        for entry in state.entries.iter().skip(skip).take_while(|entry| entry.position.index < to) {
-            let bytes = entry.payload.len() as u64;
-            if bytes > remaining && !entries.is_empty() {
-                break;
-            }
-            remaining = remaining.saturating_sub(bytes);
-            entries.push(entry.clone());
-        }
+        let mut entries = Vec::new();
+        self.lock().window.take_cached(from, to, max_bytes, &mut entries);
         Ok(entries)
     }
 
     fn statistics(&self) -> LogStatistics {
-        let state = self.lock();
-        LogStatistics {
-            first_index: state.entries.front().map(|entry| entry.position.index),
-            last_index: state.entries.back().map(|entry| entry.position.index),
-            entries: state.entries.len() as u64,
-            payload_bytes: state.payload_bytes,
-            compacted: state.compacted,
-            appended: state.appended,
-            appended_bytes: state.appended_bytes,
-        }
+        self.lock().window.statistics()
     }
 
     fn cached_from(&self) -> u64 {
-        self.lock().first_index()
+        self.lock().window.cached_from()
     }
 
     fn truncate_after(&self, last: Option<u64>, durable: Durable) -> Result<()> {
         let mut state = self.open()?;
-        check_truncates(state.purged, last)?;
-        while state.entries.back().is_some_and(|entry| last.is_none_or(|last| entry.position.index > last)) {
-            let dropped = state.entries.pop_back();
-            state.payload_bytes -= dropped.map_or(0, |entry| entry.payload.len() as u64);
-        }
+        check_truncates(state.window.purged, last)?;
+        state.window.truncate_after(last);
         drop(state);
         durable(Ok(()));
         Ok(())
@@ -236,13 +181,8 @@ impl RaftLogStorage for MemoryGroup {
 
     fn purge(&self, upto: LogPosition) -> Result<()> {
         let mut state = self.open()?;
-        if state.purged.is_none_or(|purged| upto.index > purged.index) {
-            while state.entries.front().is_some_and(|entry| entry.position.index <= upto.index) {
-                let dropped = state.entries.pop_front();
-                state.payload_bytes -= dropped.map_or(0, |entry| entry.payload.len() as u64);
-                state.compacted += 1;
-            }
-            state.purged = Some(upto);
+        if state.window.purged.is_none_or(|purged| upto.index > purged.index) {
+            state.window.purge(upto);
         }
         Ok(())
     }
