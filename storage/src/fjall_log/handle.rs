@@ -98,51 +98,10 @@ impl RaftLogStorage for GroupLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
-        let mut entries: Vec<LogEntry> = Vec::new();
-        let mut begun = None;
-        loop {
-            let taken: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-            let mut remaining = max_bytes.saturating_sub(taken);
-            let next = entries.last().map_or(from, |last| last.position.index + 1);
-            let (start, end, full, stamp) = {
-                let window = &self.group.lock().window;
-                if begun.is_some_and(|begun| begun != window.stamp) {
-                    // Truncated in the meantime: the entries read so far may no longer exist.
-                    (entries, begun) = (Vec::new(), None);
-                    continue;
-                }
-                begun = Some(window.stamp);
-                let start = next.max(window.first);
-                let end = to.min(window.next_index());
-                if start >= end || (start != next && !entries.is_empty()) {
-                    return Ok(entries);
-                }
-                let cached_from = window.cached_from();
-                if start >= cached_from {
-                    window.take_cached(start, end, remaining, &mut entries);
-                    return Ok(entries);
-                }
-                let mut stop = start;
-                let mut full = false;
-                while let Some(entry) = window.get(stop).filter(|_| stop < end.min(cached_from)) {
-                    let bytes = u64::from(entry.payload_bytes);
-                    full = bytes > remaining && (stop > start || !entries.is_empty());
-                    if full {
-                        break;
-                    }
-                    remaining = remaining.saturating_sub(bytes);
-                    stop += 1;
-                }
-                (start, stop, full, window.stamp)
-            };
-            // `None` means purged or truncated in the meantime: retry with the current state.
-            if let Some(read) = self.read_rows(start, end, stamp)? {
-                entries.extend(read);
-                if full {
-                    return Ok(entries);
-                }
-            }
-        }
+        self.group.read(from, to, max_bytes, |wanted, stamp| {
+            let first = wanted[0].0.index;
+            self.read_rows(first, first + wanted.len() as u64, stamp)
+        })
     }
 
     fn statistics(&self) -> LogStatistics {

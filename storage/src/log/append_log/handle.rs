@@ -92,7 +92,8 @@ impl RaftLogStorage for GroupLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
-        reader::read(&self.shared, &self.group, from, to, max_bytes)
+        self.group
+            .read(from, to, max_bytes, |wanted, _| reader::read_records(&self.shared, self.group.id, wanted))
     }
 
     fn statistics(&self) -> LogStatistics {

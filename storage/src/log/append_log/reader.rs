@@ -1,11 +1,11 @@
-//! Reads entries from the group's cache or, with verification, from the segments.
+//! Reads entries from the segments, and verifies them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::frame::Slot;
-use super::group::{EntryPlace, EntryRef, Group};
+use super::group::{EntryPlace, EntryRef};
 use super::record::{Record, RecordKind, record_bytes, verified};
 use super::segments::Segment;
 use super::shared::LogShared;
@@ -17,68 +17,6 @@ use crate::{Error, Result};
 const SPAN_BYTES: usize = 1 << 20;
 /// Largest gap between two requested records that is cheaper to read than to skip.
 const HOLE_BYTES: usize = 16 << 10;
-
-/// Returns the existing entries in `from..to`, up to `max_bytes` of payload but at least one entry.
-pub(super) fn read(
-    shared: &LogShared,
-    group: &Group,
-    from: u64,
-    to: u64,
-    max_bytes: u64,
-) -> Result<Vec<LogEntry>> {
-    let mut entries = Vec::new();
-    let mut next = from;
-    let mut remaining = max_bytes;
-    let mut begun = None;
-    loop {
-        let wanted = {
-            let state = &group.lock().window;
-            if begun.is_some_and(|begun| begun != state.stamp) {
-                // Truncated in the meantime: the entries read so far may no longer exist.
-                (entries, begun) = (Vec::new(), None);
-                (next, remaining) = (from, max_bytes);
-                continue;
-            }
-            begun = Some(state.stamp);
-            let start = next.max(state.first);
-            let end = to.min(state.next_index());
-            if start >= end || (start != next && !entries.is_empty()) {
-                return Ok(entries);
-            }
-            let cached_from = state.cached_from();
-            if start >= cached_from {
-                state.take_cached(start, end, remaining, &mut entries);
-                return Ok(entries);
-            }
-            let mut wanted = Vec::new();
-            for index in start..end.min(cached_from) {
-                let Some(entry) = state.get(index) else { break };
-                let bytes = u64::from(entry.payload_bytes);
-                if bytes > remaining && !(entries.is_empty() && wanted.is_empty()) {
-                    remaining = 0;
-                    break;
-                }
-                remaining = remaining.saturating_sub(bytes);
-                wanted.push((LogPosition { term: entry.term, index }, *entry));
-            }
-            wanted
-        };
-        let Some((last, _)) = wanted.last() else { return Ok(entries) };
-        next = last.index + 1;
-        match read_records(shared, group.id, &wanted)? {
-            Some(read) => entries.extend(read),
-            // Moved or purged in the meantime: look up their locations again.
-            None => {
-                next = entries.last().map_or(from, |entry: &LogEntry| entry.position.index + 1);
-                let taken: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-                remaining = max_bytes.saturating_sub(taken);
-            }
-        }
-        if next >= to || (remaining == 0 && !entries.is_empty()) {
-            return Ok(entries);
-        }
-    }
-}
 
 /// Reads written records. Returns `None` if one of their segments no longer exists.
 pub(super) fn read_records(
