@@ -84,17 +84,13 @@ impl RaftLogStorage for GroupLog {
         }
         let item = self
             .item(Change::Append { entries: Arc::new(entries), stamp: state.window.stamp }, Some(durable));
-        self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let queued = self.shared.queue.enqueue(&mut state, |state| {
+        self.shared.queue.enqueue(&mut state, |state| {
+            self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
             if let Change::Append { entries, .. } = &item.change {
                 state.window.append(entries);
             }
             Some(item)
-        });
-        if queued.is_err() {
-            self.freed(bytes);
-        }
-        queued
+        })
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
@@ -116,14 +112,10 @@ impl RaftLogStorage for GroupLog {
         let mut state = self.group.lock();
         check_truncates(state.window.purged, last)?;
         let item = self.item(Change::Truncate(last), Some(durable));
-        let mut freed = 0;
         self.shared.queue.enqueue(&mut state, |state| {
-            freed = state.window.truncate_after(last);
+            self.freed(state.window.truncate_after(last));
             Some(item)
-        })?;
-        drop(state);
-        self.freed(freed);
-        Ok(())
+        })
     }
 
     fn purge(&self, upto: LogPosition) -> Result<()> {
@@ -132,14 +124,10 @@ impl RaftLogStorage for GroupLog {
             return Ok(());
         }
         let item = self.item(Change::Purge(upto), None);
-        let mut freed = 0;
         self.shared.queue.enqueue(&mut state, |state| {
-            freed = state.window.purge(upto);
+            self.freed(state.window.purge(upto));
             Some(item)
-        })?;
-        drop(state);
-        self.freed(freed);
-        Ok(())
+        })
     }
 
     fn save_vote(&self, vote: Bytes, durable: Durable) -> Result<()> {

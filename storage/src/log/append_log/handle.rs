@@ -54,17 +54,13 @@ impl GroupLog {
             Change::Append { entries: Arc::new(entries), stamp: state.window.stamp, policy },
             Some(durable),
         )?;
-        self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let queued = self.shared.enqueue(&mut state, |state| {
+        self.shared.enqueue(&mut state, |state| {
+            self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
             if let Change::Append { entries, .. } = &item.change {
                 state.window.append(entries);
             }
             [item]
-        });
-        if queued.is_err() {
-            self.freed(bytes);
-        }
-        queued
+        })
     }
 
     fn freed(&self, bytes: u64) {
@@ -108,14 +104,10 @@ impl RaftLogStorage for GroupLog {
         let mut state = self.group.lock();
         check_truncates(state.window.purged, last)?;
         let item = self.item(Change::Truncate(last), Some(durable))?;
-        let mut freed = 0;
         self.shared.enqueue(&mut state, |state| {
-            freed = state.window.truncate_after(last);
+            self.freed(state.window.truncate_after(last));
             [item]
-        })?;
-        drop(state);
-        self.freed(freed);
-        Ok(())
+        })
     }
 
     fn purge(&self, upto: LogPosition) -> Result<()> {
@@ -124,13 +116,11 @@ impl RaftLogStorage for GroupLog {
             return Ok(());
         }
 
-        let mut freed = 0;
         self.shared.enqueue(&mut state, |state| {
-            freed = state.window.purge(upto);
+            self.freed(state.window.purge(upto));
             [Queued::summary(&self.group, state)]
         })?;
         drop(state);
-        self.freed(freed);
         if self.shared.segments.used_count() > 1 {
             self.shared.janitor_wanted();
         }

@@ -137,8 +137,7 @@ impl LogShared {
     /// Stops the committer without writing queued changes.
     pub(super) fn abandon(&self) {
         self.queue.abandon();
-        self.janitor().over = true;
-        self.janitor_wake.notify_all();
+        self.dismiss_janitor();
     }
 
     /// Wakes the janitor.
