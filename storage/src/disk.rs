@@ -103,6 +103,20 @@ pub trait Disk: Send + Sync + Debug {
     }
 }
 
+/// Atomically replaces the file `name` in `dir`, by way of the file `partial`. Durable on return.
+///
+/// # Errors
+/// Any disk error. The file then has either its old or its new contents.
+pub fn replace_file(disk: &dyn Disk, dir: &Path, partial: &str, name: &str, bytes: &[u8]) -> Result<()> {
+    let partial = dir.join(partial);
+    disk.remove(&partial)?;
+    let file = disk.open(&partial, OpenMode::CreateNew)?;
+    file.write_at(bytes, 0)?;
+    file.sync_all()?;
+    disk.rename(&partial, &dir.join(name))?;
+    disk.sync_dir(dir)
+}
+
 /// Fills a new file with `bytes` zeroes.
 fn write_zeroes(file: &dyn DiskFile, bytes: u64) -> Result<()> {
     let zeroes = vec![0; bytes.min(1 << 20) as usize];

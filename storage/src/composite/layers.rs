@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::directory::{LOG, SHARDS};
 use super::options::{CompositeOptions, DataBackend, LogBackend, SnapshotBackend};
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, OpenMode, replace_file};
 use crate::repair::one_byte;
 use crate::{Error, Result};
 
@@ -141,13 +141,7 @@ impl Layers {
     /// # Errors
     /// Any disk error.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
-        let partial = dir.join(Self::PARTIAL);
-        disk.remove(&partial)?;
-        let file = disk.open(&partial, OpenMode::CreateNew)?;
-        file.write_at(sealed(VERSION, self.names()).as_bytes(), 0)?;
-        file.sync_all()?;
-        disk.rename(&partial, &dir.join(Self::FILE))?;
-        disk.sync_dir(dir)
+        replace_file(disk, dir, Self::PARTIAL, Self::FILE, sealed(VERSION, self.names()).as_bytes())
     }
 
     /// Checks that a directory uses these backends, and writes the file if it does not exist yet.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
 use crate::log::LogPosition;
 use crate::{Error, Result};
 
@@ -139,13 +139,7 @@ impl CheckpointManifest {
 
     /// Writes the manifest durably, which completes the checkpoint.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
-        let (partial, path) = (dir.join("MANIFEST.partial"), dir.join(MANIFEST));
-        disk.remove(&partial)?;
-        let file = disk.open(&partial, OpenMode::CreateNew)?;
-        file.write_at(&self.encode(), 0)?;
-        file.sync_all()?;
-        disk.rename(&partial, &path)?;
-        disk.sync_dir(dir)
+        replace_file(disk, dir, "MANIFEST.partial", MANIFEST, &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

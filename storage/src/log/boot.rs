@@ -9,7 +9,7 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Result;
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, OpenMode, replace_file};
 
 const NAME: &str = "boot";
 const NEXT: &str = "boot.next";
@@ -58,11 +58,5 @@ pub fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<String>> {
 /// # Errors
 /// Fails if the record cannot be written; the previous record then remains in effect.
 pub fn note(disk: &dyn Disk, dir: &Path, boot: &str) -> Result<()> {
-    let next = dir.join(NEXT);
-    disk.remove(&next)?;
-    let file = disk.open(&next, OpenMode::CreateNew)?;
-    file.write_at(&encode(boot), 0)?;
-    file.sync_all()?;
-    disk.rename(&next, &dir.join(NAME))?;
-    disk.sync_dir(dir)
+    replace_file(disk, dir, NEXT, NAME, &encode(boot))
 }

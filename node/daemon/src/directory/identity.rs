@@ -13,7 +13,7 @@ use anyhow::Context;
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::cluster::NodeRecord;
 use odgm_shard_server::cluster::program::FORMATS;
-use odgm_storage::disk::{Disk, OpenMode};
+use odgm_storage::disk::Disk;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -157,13 +157,7 @@ pub(crate) fn replace_file(
     name: &str,
     bytes: &[u8],
 ) -> odgm_storage::Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    disk.remove(&temporary)?;
-    let file = disk.open(&temporary, OpenMode::CreateNew)?;
-    file.write_at(bytes, 0)?;
-    file.sync_all()?;
-    disk.rename(&temporary, &dir.join(name))?;
-    disk.sync_dir(dir)
+    odgm_storage::disk::replace_file(&**disk, dir, &format!("{name}.tmp"), name, bytes)
 }
 
 #[cfg(test)]

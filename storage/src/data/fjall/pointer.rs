@@ -12,7 +12,6 @@ use crate::repair::one_byte;
 use crate::{Error, Result};
 
 const FILE: &str = "current";
-const PARTIAL: &str = "current.partial";
 const VERSION: &str = "1";
 const KIND: &str = "odgm-data";
 const CLOSED_FILE: &str = "closed";
@@ -40,10 +39,7 @@ pub(super) fn read(dir: &Path) -> Result<Option<u64>> {
 
 /// Points to a generation. Durable and visible on return.
 pub(super) fn switch(dir: &Path, number: u64) -> Result<()> {
-    let (partial, path) = (dir.join(PARTIAL), dir.join(FILE));
-    write_line(&partial, KIND, &[number])?;
-    std::fs::rename(&partial, &path).map_err(|error| Error::io("rename", &path, error))?;
-    sync_dir(dir)
+    write_line(dir, FILE, KIND, &[number])
 }
 
 /// Returns the generation that was closed, and the end of its newest journal at that time.
@@ -55,11 +51,7 @@ pub(super) fn read_closed(dir: &Path) -> Result<Option<(u64, JournalEnd)>> {
 /// Writes the clean-close marker. Later writes do not invalidate it, because a journal only grows or is
 /// removed.
 pub(super) fn mark_closed(dir: &Path, generation: u64, end: &JournalEnd) -> Result<()> {
-    let partial = dir.join("closed.partial");
-    write_line(&partial, CLOSED_KIND, &[generation, end.number, end.bytes])?;
-    let path = dir.join(CLOSED_FILE);
-    std::fs::rename(&partial, &path).map_err(|error| Error::io("rename", &path, error))?;
-    sync_dir(dir)
+    write_line(dir, CLOSED_FILE, CLOSED_KIND, &[generation, end.number, end.bytes])
 }
 
 /// Returns an error for each small file of a store with a corrupt byte that [`read`] and [`read_closed`]
@@ -123,12 +115,16 @@ fn line(kind: &str, numbers: &[u64]) -> String {
     format!("{body} {:08x}\n", crc32fast::hash(body.as_bytes()))
 }
 
-fn write_line(path: &Path, kind: &str, numbers: &[u64]) -> Result<()> {
-    let written = File::create(path).and_then(|mut file| {
+fn write_line(dir: &Path, name: &str, kind: &str, numbers: &[u64]) -> Result<()> {
+    let path = dir.join(name);
+    let partial = path.with_extension("partial");
+    let written = File::create(&partial).and_then(|mut file| {
         file.write_all(line(kind, numbers).as_bytes())?;
         file.sync_all()
     });
-    written.map_err(|error| Error::io("write", path, error))
+    written.map_err(|error| Error::io("write", &partial, error))?;
+    std::fs::rename(&partial, &path).map_err(|error| Error::io("rename", &path, error))?;
+    sync_dir(dir)
 }
 
 /// Returns the generations in a directory, excluding the staged one.
