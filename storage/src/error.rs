@@ -136,3 +136,11 @@ impl Error {
         Error::Io { operation, path, source: std::sync::Arc::new(source) }
     }
 }
+
+/// Turns [`Error::NotFound`] into `None`.
+pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NotFound { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}

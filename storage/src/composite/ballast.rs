@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::directory::{BALLAST, INODE_BALLAST};
 use super::disk_space::{DiskMeasurement, DiskSpaceState};
 use crate::disk::{Disk, Margin, OpenMode, Space};
+use crate::error::if_found;
 use crate::{Error, Result};
 
 /// Number of empty files in the inode ballast: enough to leave the state [`DiskSpaceState::Full`].
@@ -102,10 +103,7 @@ impl Ballast {
 
 /// Removes the files of a directory, which may be missing. Returns whether there were any.
 pub(super) fn remove_files(disk: &dyn Disk, dir: &Path) -> Result<bool> {
-    let names = match disk.list(dir) {
-        Err(Error::NotFound { .. }) => return Ok(false),
-        names => names?,
-    };
+    let Some(names) = if_found(disk.list(dir))? else { return Ok(false) };
     names.iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
     Ok(!names.is_empty())
 }

@@ -7,6 +7,7 @@ use super::CompositeStorage;
 use super::replica_files::{self, INCOMPLETE};
 use crate::Result;
 use crate::disk::OpenMode;
+use crate::error::if_found;
 use crate::log::{GroupId, SYSTEM};
 
 fn path(replica: &Path) -> PathBuf {
@@ -41,10 +42,8 @@ impl CompositeStorage {
     /// # Errors
     /// Any disk error.
     pub fn is_incomplete(&self, group: GroupId, replica: u64) -> Result<bool> {
-        match self.disk.open(&path(&self.shard_dir(group, replica)), OpenMode::Read) {
-            Err(crate::Error::NotFound { .. }) => Ok(false),
-            opened => opened.map(|_| true),
-        }
+        let marker = path(&self.shard_dir(group, replica));
+        Ok(if_found(self.disk.open(&marker, OpenMode::Read))?.is_some())
     }
 
     /// Durably clears the flag, once the replica has recovered the entries that it acknowledged or their loss

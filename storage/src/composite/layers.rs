@@ -8,6 +8,7 @@ use std::path::Path;
 use super::directory::{LOG, SHARDS};
 use super::options::{CompositeOptions, DataBackend, LogBackend, SnapshotBackend};
 use crate::disk::{Disk, OpenMode, replace_file};
+use crate::error::if_found;
 use crate::repair::one_byte;
 use crate::{Error, Result};
 
@@ -87,10 +88,7 @@ impl Layers {
     }
 
     fn content(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
-        let file = match disk.open(path, OpenMode::Read) {
-            Err(Error::NotFound { .. }) => return Ok(None),
-            other => other?,
-        };
+        let Some(file) = if_found(disk.open(path, OpenMode::Read))? else { return Ok(None) };
         let mut bytes = vec![0; file.len()?.min(LIMIT) as usize];
         let count = file.read_at(&mut bytes, 0)?;
         bytes.truncate(count);
@@ -188,11 +186,8 @@ fn sealed(version: &str, [log, snapshot, data]: [&str; 3]) -> String {
 /// Returns whether a log or a shard was ever created in `dir`.
 fn is_used(disk: &dyn Disk, dir: &Path) -> Result<bool> {
     for part in [LOG, SHARDS] {
-        match disk.list(&dir.join(part)) {
-            Err(Error::NotFound { .. }) => {}
-            Err(other) => return Err(other),
-            Ok(names) if names.is_empty() => {}
-            Ok(_) => return Ok(true),
+        if if_found(disk.list(&dir.join(part)))?.is_some_and(|names| !names.is_empty()) {
+            return Ok(true);
         }
     }
     Ok(false)

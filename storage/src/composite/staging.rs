@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::Result;
 use crate::aside;
 use crate::composite::damaged_replica::DamagedReplica;
 use crate::composite::{DataBackend, Layers, SHARDS, replica_files, shard};
@@ -15,9 +16,9 @@ use crate::data::fjall::sync_dir;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine, SnapshotCapableStorage};
 use crate::disk::lenient::read_file;
 use crate::disk::{Disk, RealDisk};
+use crate::error::if_found;
 use crate::log::{AppendOnlyLogStorage, wait_durable};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
-use crate::{Error, Result};
 
 const UNFINISHED: &str = "salvage";
 const COMMITTED: &str = "salvaged";
@@ -109,10 +110,7 @@ fn store_snapshot(data: &dyn ApplicationDataStorage, dir: &Path, meta: SnapshotM
 
 /// Completes the committed replacements in a data directory, and removes unfinished copies.
 pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Result<()> {
-    let names = match RealDisk.list(&root.join(COMMITTED)) {
-        Err(Error::NotFound { .. }) => Vec::new(),
-        listed => listed?,
-    };
+    let names = if_found(RealDisk.list(&root.join(COMMITTED)))?.unwrap_or_default();
     for name in names {
         let Some((group, _)) = shard::replica_of(&name) else { continue };
         let (copy, replica) = (root.join(COMMITTED).join(&name), root.join(SHARDS).join(&name));

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
+use crate::error::if_found;
 use crate::log::LogPosition;
 use crate::{Error, Result};
 
@@ -101,11 +102,9 @@ impl CheckpointManifest {
     /// Reads the manifest of a checkpoint created by `engine`, and checks the size of every file.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path, engine: &str) -> Result<Self> {
         let path = dir.join(MANIFEST);
-        let bytes = match disk.open(&path, OpenMode::Read).and_then(|file| read_all(&*file)) {
-            Err(Error::NotFound { .. }) => {
-                return Err(Error::NotFound { what: format!("checkpoint {}", dir.display()) });
-            }
-            other => other?,
+        let Some(bytes) = if_found(disk.open(&path, OpenMode::Read).and_then(|file| read_all(&*file)))?
+        else {
+            return Err(Error::NotFound { what: format!("checkpoint {}", dir.display()) });
         };
         let manifest = Self::decode(&path, &bytes)?;
         if manifest.engine != engine {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::{Finding, Part, Remedy, Report, Severity};
 use crate::composite::{DataBackend, LOG, Layers, LogBackend, SHARDS, SnapshotBackend};
 use crate::disk::{Disk, RealDisk};
+use crate::error::if_found;
 use crate::fjall_log;
 use crate::log::append_log;
 use crate::{Error, Result};
@@ -53,10 +54,7 @@ fn infer_layers(dir: &Path) -> Result<Option<Layers>> {
         _ => return Ok(None),
     };
     let shards = dir.join(SHARDS);
-    let replicas = match RealDisk.list(&shards) {
-        Err(Error::NotFound { .. }) => return Ok(None),
-        other => other?,
-    };
+    let Some(replicas) = if_found(RealDisk.list(&shards))? else { return Ok(None) };
     let Some(replica) = replicas.first().map(|name| shards.join(name)) else { return Ok(None) };
     // An in-memory backend creates no directory.
     let snapshot = match replica.join("snapshots").exists() {

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use super::backends::Backends;
 use super::{Finding, Part, Remedy, Report, Severity};
+use crate::Result;
 use crate::composite::shard::replica_of;
 use crate::composite::{DataBackend, Layers, SnapshotBackend, lost};
 use crate::data::fjall::{Examined, FjallEngine, examine};
 use crate::data::{CheckpointManifest, DataStoreOptions};
 use crate::disk::{Disk, RealDisk};
+use crate::error::if_found;
 use crate::log::GroupId;
 use crate::snapshot::{checkpoints, file};
-use crate::{Error, Result};
 
 /// Block cache size for a check, which reads everything only once.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -30,10 +31,7 @@ pub(super) struct Replica {
 
 /// Returns all replicas of a node, and the directories that do not belong to a replica.
 pub(super) fn list(shards: &Path) -> Result<(Vec<Replica>, Vec<PathBuf>)> {
-    let names = match RealDisk.list(shards) {
-        Err(Error::NotFound { .. }) => Vec::new(),
-        other => other?,
-    };
+    let names = if_found(RealDisk.list(shards))?.unwrap_or_default();
     let (mut replicas, mut unknown) = (Vec::new(), Vec::new());
     for name in names {
         let dir = shards.join(&name);
@@ -194,8 +192,5 @@ impl ReplicaCheck<'_> {
 }
 
 fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
-    match RealDisk.list(dir) {
-        Err(Error::NotFound { .. }) => Ok(Vec::new()),
-        other => Ok(other?.into_iter().map(|name| dir.join(name)).collect()),
-    }
+    Ok(if_found(RealDisk.list(dir))?.into_iter().flatten().map(|name| dir.join(name)).collect())
 }

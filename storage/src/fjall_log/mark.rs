@@ -11,6 +11,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::error::if_found;
 use crate::{Error, Result};
 
 pub(super) const NAME: &str = "mark";
@@ -98,9 +99,8 @@ fn corrupt(path: &Path, offset: u64, what: &str) -> Error {
 /// [`Error::Corrupt`] if there is no valid slot, [`Error::Format`], or any disk error.
 pub(crate) fn spoiled_marks(disk: &dyn Disk, dir: &Path) -> Result<Vec<Error>> {
     let path = dir.join(NAME);
-    let file = match disk.open(&path, OpenMode::Read) {
-        Err(Error::NotFound { .. }) => return Err(corrupt(&path, 0, "durability mark (missing)")),
-        opened => opened?,
+    let Some(file) = if_found(disk.open(&path, OpenMode::Read))? else {
+        return Err(corrupt(&path, 0, "durability mark (missing)"));
     };
     match slots(&*file, &path)? {
         (None, bad) => Err(corrupt(&path, bad.first().copied().unwrap_or(0), "durability mark")),

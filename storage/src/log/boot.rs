@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Result;
 use crate::disk::{Disk, OpenMode, replace_file};
+use crate::error::if_found;
 
 const NAME: &str = "boot";
 const NEXT: &str = "boot.next";
@@ -42,10 +43,7 @@ pub fn kept(disk: &dyn Disk, dir: &Path, boot: &str, closed_cleanly: Option<bool
 /// # Errors
 /// Fails if the boot record cannot be read.
 pub fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<String>> {
-    let file = match disk.open(&dir.join(NAME), OpenMode::Read) {
-        Err(crate::Error::NotFound { .. }) => return Ok(None),
-        opened => opened?,
-    };
+    let Some(file) = if_found(disk.open(&dir.join(NAME), OpenMode::Read))? else { return Ok(None) };
     let mut found = vec![0; LONGEST];
     let read = file.read_at(&mut found, 0)?;
     found.truncate(read);
