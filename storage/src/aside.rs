@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::data::fjall::sync_dir;
+use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
 

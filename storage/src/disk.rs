@@ -7,6 +7,7 @@
 mod again;
 #[cfg(target_os = "linux")]
 mod direct;
+pub(crate) mod dirs;
 mod file;
 pub(crate) mod lenient;
 mod margin;

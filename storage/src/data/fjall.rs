@@ -19,7 +19,6 @@
 mod buffer;
 mod checkpoint;
 mod database;
-mod dirs;
 mod engine;
 mod examine;
 mod generation;
@@ -39,7 +38,6 @@ pub(crate) mod workarounds;
 mod write_behind;
 mod write_buffers;
 
-pub(crate) use dirs::sync_dir;
 pub use engine::FjallEngine;
 pub(crate) use examine::{Examined, corrupt_pointers, examine};
 pub use store::FjallData;

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::database::Database;
-use super::dirs::{copy, create_dir, remove_dir, sync_dir, sync_dirs};
+use crate::disk::dirs::{copy, create_dir, remove_dir, sync_dir, sync_dirs};
 
 use super::workarounds::links::{Files, link_database};
 use crate::data::checkpoint::{CheckpointManifest, CheckpointRequest, describe};

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::database::Database;
-use super::dirs::{remove_dir, sync_dir};
 use super::engine_error;
+use crate::disk::dirs::{remove_dir, sync_dir};
 
 use super::inner::Inner;
 use super::pointer::generation_dir;

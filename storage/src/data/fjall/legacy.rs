@@ -10,10 +10,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::database::Database;
-use super::dirs::sync_dir;
 use super::pointer::{self, generation_dir};
 use super::workarounds::journal::{self, JournalEnd};
 use crate::data::{Durability, WriteBatch};
+use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
 

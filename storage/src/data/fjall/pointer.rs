@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use super::dirs::sync_dir;
 use super::workarounds::journal::JournalEnd;
+use crate::disk::dirs::sync_dir;
 
 use crate::repair::one_byte;
 use crate::{Error, Result};

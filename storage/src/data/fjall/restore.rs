@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::checkpoint::ENGINE;
 
-use super::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs};
+use crate::disk::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs};
 
 use super::generation::Generation;
 use super::inner::Inner;

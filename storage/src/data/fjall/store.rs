@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use super::dirs::{remove_dir, sync_dir};
 use super::engine::FjallEngine;
+use crate::disk::dirs::{remove_dir, sync_dir};
 
 use super::import::FjallImport;
 use super::inner::Inner;

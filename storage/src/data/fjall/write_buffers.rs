@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-use super::dirs::remove_dir;
 use super::generation::Generation;
 use super::inbox::{Calls, Inbox};
 use super::shared_space::SharedSpace;
 use super::write_behind::IDLE_REPLAY_BYTES;
 use crate::data::Keyspace;
+use crate::disk::dirs::remove_dir;
 use crate::unpoisoned::Unpoisoned;
 
 /// Smaller buffers are not flushed to meet the budget, as that would create too many tables, unless there

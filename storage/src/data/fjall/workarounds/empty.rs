@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::journal;
-use crate::data::fjall::sync_dir;
+use crate::disk::dirs::sync_dir;
 use crate::{Error, Result};
 
 /// The files of a closed database that was never written to.

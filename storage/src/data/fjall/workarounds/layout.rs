@@ -57,7 +57,7 @@ pub(crate) fn is_immutable(path: &str) -> bool {
 mod tests {
     use super::super::fixture;
     use super::*;
-    use crate::data::fjall::dirs::names;
+    use crate::disk::dirs::names;
 
     #[test]
     fn a_database_has_only_the_known_files() {

@@ -13,8 +13,8 @@ use fjall::Keyspace;
 use super::layout::{FrozenTree, frozen_tree, tree_dir};
 use super::trees::Trees;
 use crate::data::checkpoint::{CheckpointFile, describe};
-use crate::data::fjall::dirs::{copy, create_dir, link, names};
 use crate::disk::RealDisk;
+use crate::disk::dirs::{copy, create_dir, link, names};
 
 use crate::{Error, Result};
 

@@ -18,7 +18,7 @@ use lsm_tree::{Cache, Checksum, Table};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{journal, tables};
-use crate::data::fjall::dirs::names;
+use crate::disk::dirs::names;
 use crate::disk::lenient::{read_file, read_range};
 use crate::repair::one_bit;
 use crate::{Error, Result};

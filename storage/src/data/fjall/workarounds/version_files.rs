@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::data::fjall::sync_dir;
+use crate::disk::dirs::sync_dir;
 use crate::{Error, Result};
 
 /// Contents of a database's `version` file.

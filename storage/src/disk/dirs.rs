@@ -12,7 +12,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
 }
 
 /// Removes a directory recursively, if it exists.
-pub(super) fn remove_dir(path: &Path) -> Result<()> {
+pub(crate) fn remove_dir(path: &Path) -> Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
@@ -20,7 +20,7 @@ pub(super) fn remove_dir(path: &Path) -> Result<()> {
 }
 
 /// Syncs `root` and all directories below it.
-pub(super) fn sync_dirs(root: &Path) -> Result<()> {
+pub(crate) fn sync_dirs(root: &Path) -> Result<()> {
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
         for name in names(&dir)? {
@@ -35,7 +35,7 @@ pub(super) fn sync_dirs(root: &Path) -> Result<()> {
 }
 
 /// Links a file, or copies it if linking is not possible. Returns `false` if the source no longer exists.
-pub(super) fn link(from: &Path, to: &Path) -> Result<bool> {
+pub(crate) fn link(from: &Path, to: &Path) -> Result<bool> {
     match std::fs::hard_link(from, to) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -53,16 +53,16 @@ fn has_no_links(kind: ErrorKind) -> bool {
 }
 
 /// Copies a file and syncs its contents, but not its directory entry.
-pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     let copied = std::fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
     copied.map_err(|error| Error::io("copy", to, error))
 }
 
-pub(super) fn create_dir(path: &Path) -> Result<()> {
+pub(crate) fn create_dir(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path).map_err(|error| Error::io("create", path, error))
 }
 
-pub(super) fn names(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn names(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(dir).map_err(|error| Error::io("list", dir, error))?;
     entries
         .map(|entry| entry.map(|entry| PathBuf::from(entry.file_name())))
