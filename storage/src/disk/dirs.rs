@@ -69,3 +69,19 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<PathBuf>> {
         .collect::<std::io::Result<_>>()
         .map_err(|error| Error::io("list", dir, error))
 }
+
+/// Returns the paths in a directory, or none if it does not exist.
+pub(crate) fn list_if_exists(dir: &Path) -> Result<Vec<PathBuf>> {
+    match names(dir) {
+        Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        names => Ok(names?.into_iter().map(|name| dir.join(name)).collect()),
+    }
+}
+
+pub(crate) fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io("read", path, error)),
+    }
+}

@@ -9,6 +9,7 @@ use crate::composite::{LogBackend, LogLayer};
 use crate::data::fjall::corrupt_pointers;
 use crate::data::fjall::workarounds::{journal, mirror, version_files};
 use crate::disk::RealDisk;
+use crate::disk::dirs::remove_dir;
 use crate::fjall_log;
 use crate::log::append_log::{self, Examined};
 use crate::log::{AppendLog, AppendOnlyLogStorage, FjallLog, GroupId};
@@ -91,7 +92,7 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
             report.findings.extend(spoiled.iter().map(|error| Finding::blemish(Part::Log, dir, error)));
         }
     }
-    mirror::remove(copy)?;
+    remove_dir(copy)?;
     mirror::copy(dir, copy)?;
     match FjallLog::open(Arc::new(RealDisk), copy, LogLayer::default().fjall) {
         Err(error) => report.findings.push(damage(&mirror::with_source_paths(error, copy, dir))),
@@ -104,7 +105,7 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
             note_damaged(dir, translated.collect(), report);
         }
     }
-    mirror::remove(copy)
+    remove_dir(copy)
 }
 
 /// Opens a log for writing, keeping its existing segment size.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::composite::{DataBackend, Layers, ShardStorage, SnapshotBackend};
 use crate::data::fjall::log_journal;
-use crate::data::fjall::workarounds::mirror;
 use crate::data::{Durability, SnapshotCapableStorage};
+use crate::disk::dirs::remove_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::ReadOnlyLog;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogEntry, LogPosition, LogState, RaftLogStorage};
@@ -43,7 +43,7 @@ pub(super) struct Scratch(pub(super) PathBuf);
 impl Drop for Scratch {
     fn drop(&mut self) {
         // The owner of the parent directory removes whatever remains.
-        let _ = mirror::remove(&self.0);
+        let _ = remove_dir(&self.0);
     }
 }
 

@@ -14,6 +14,7 @@ use super::SnapshotMeta;
 use crate::aside::move_aside;
 use crate::data::CheckpointManifest;
 use crate::disk::RealDisk;
+use crate::disk::dirs::{create_dir, list_if_exists, read_if_exists};
 use crate::{Error, Result, codec};
 
 const VERSION: u8 = 2;
@@ -53,13 +54,8 @@ fn decode(bytes: &[u8]) -> Option<SnapshotMeta> {
 
 /// Returns all checkpoint directories, complete or not.
 fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| Error::io("list", dir, error))?,
-    };
     let mut found = Vec::new();
-    for entry in entries {
-        let path = entry.map_err(|error| Error::io("list", dir, error))?.path();
+    for path in list_if_exists(dir)? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with(PREFIX) && !name.ends_with(SUFFIX) && !name.ends_with(".partial") {
             found.push(path);
@@ -74,10 +70,7 @@ fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
 /// [`Error::Corrupt`] if the note is damaged or describes a different checkpoint.
 pub(crate) fn read_note(checkpoint: &Path) -> Result<Option<SnapshotMeta>> {
     let note = note_of(checkpoint);
-    let bytes = match std::fs::read(&note) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| Error::io("read", &note, error))?,
-    };
+    let Some(bytes) = read_if_exists(&note)? else { return Ok(None) };
     let meta =
         decode(&bytes).filter(|meta| path(checkpoint.parent().unwrap_or(checkpoint), meta.id) == *checkpoint);
     let what = "checkpoint note".to_owned();
@@ -89,7 +82,7 @@ pub(crate) fn read_note(checkpoint: &Path) -> Result<Option<SnapshotMeta>> {
 /// # Errors
 /// Any disk error. A damaged checkpoint is not an error: it is logged and skipped.
 pub fn list(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>> {
-    std::fs::create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
+    create_dir(dir)?;
     let mut complete = Vec::new();
     for path in directories(dir)? {
         match read_note(&path) {

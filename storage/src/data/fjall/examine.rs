@@ -13,6 +13,7 @@ use super::{checkpoint, legacy};
 use crate::data::checkpoint::describe;
 use crate::data::{DataView, Direction, Keyspace};
 use crate::disk::RealDisk;
+use crate::disk::dirs::remove_dir;
 use crate::{Error, Result};
 
 /// The result of inspecting a store.
@@ -47,7 +48,7 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
         }
     };
     found.leftovers = leftovers(dir, &path)?;
-    mirror::remove(copy)?;
+    remove_dir(copy)?;
     mirror::copy(&path, copy)?;
     found.spoiled = pointer::spoiled(dir);
     found.spoiled.extend(corrupt_pointers(&path)?);
@@ -58,7 +59,7 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
     }
     found.damaged =
         found.damaged.drain(..).map(|error| mirror::with_source_paths(error, copy, &path)).collect();
-    mirror::remove(copy)?;
+    remove_dir(copy)?;
     Ok(found)
 }
 

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::workarounds::journal::JournalEnd;
-use crate::disk::dirs::sync_dir;
+use crate::disk::dirs::{names, read_if_exists, sync_dir};
 
 use crate::repair::one_byte;
 use crate::{Error, Result};
@@ -57,29 +57,21 @@ pub(super) fn mark_closed(dir: &Path, generation: u64, end: &JournalEnd) -> Resu
 /// Returns an error for each small file of a store with a corrupt byte that [`read`] and [`read_closed`]
 /// correct.
 pub(super) fn spoiled(dir: &Path) -> Vec<Error> {
-    let pointer = read_bytes(&dir.join(FILE)).and_then(|bytes| match bytes {
+    let pointer = read_if_exists(&dir.join(FILE)).and_then(|bytes| match bytes {
         Some(bytes) => numbers::<1>(&dir.join(FILE), &bytes, KIND, POINTER).map(drop),
         None => Ok(()),
     });
-    let closed = read_bytes(&dir.join(CLOSED_FILE)).and_then(|bytes| match bytes {
+    let closed = read_if_exists(&dir.join(CLOSED_FILE)).and_then(|bytes| match bytes {
         Some(bytes) => numbers::<3>(&dir.join(CLOSED_FILE), &bytes, CLOSED_KIND, CLOSE).map(drop),
         None => Ok(()),
     });
     [pointer.err(), closed.err()].into_iter().flatten().collect()
 }
 
-fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>> {
-    match std::fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::io("read", path, error)),
-    }
-}
-
 /// Reads the numbers in a one-line file, correcting a single corrupt byte. Returns `None` if the file is
 /// absent.
 fn read_line<const N: usize>(path: &Path, kind: &str, what: &str) -> Result<Option<[u64; N]>> {
-    let Some(mut bytes) = read_bytes(path)? else { return Ok(None) };
+    let Some(mut bytes) = read_if_exists(path)? else { return Ok(None) };
     let found = numbers(path, &bytes, kind, what);
     let Err(error) = found else { return found.map(Some) };
     if bytes.len() > LONGEST || !one_byte(&mut bytes, |bytes| numbers::<N>(path, bytes, kind, what).is_ok()) {
@@ -129,11 +121,5 @@ fn write_line(dir: &Path, name: &str, kind: &str, numbers: &[u64]) -> Result<()>
 
 /// Returns the generations in a directory, excluding the staged one.
 pub(super) fn generations(dir: &Path) -> Result<Vec<u64>> {
-    let entries = std::fs::read_dir(dir).map_err(|error| Error::io("list", dir, error))?;
-    let mut found = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(|error| Error::io("list", dir, error))?;
-        found.extend(entry.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
-    }
-    Ok(found)
+    Ok(names(dir)?.iter().filter_map(|name| name.to_str()?.parse().ok()).collect())
 }

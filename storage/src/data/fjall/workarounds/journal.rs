@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::trees::Trees;
 use crate::data::{MAX_VALUE_BYTES, WriteBatch};
+use crate::disk::dirs::list_if_exists;
 use crate::disk::{self, Disk, RealDisk};
 use crate::repair::one_bit;
 use crate::unpoisoned::Unpoisoned;
@@ -217,14 +218,8 @@ pub(crate) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
 
 /// Returns the journals of a database, sorted by number.
 pub(crate) fn journals(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
-    let entries = match std::fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Error::io("list", dir, error)),
-    };
     let mut found = Vec::new();
-    for entry in entries {
-        let path = entry.map_err(|error| Error::io("list", dir, error))?.path();
+    for path in list_if_exists(dir)? {
         let number = path.extension().is_some_and(|end| end == "jnl").then(|| path.file_stem()).flatten();
         if let Some(number) = number.and_then(|number| number.to_str()?.parse().ok()) {
             found.push((number, path));

@@ -52,16 +52,6 @@ pub(crate) fn with_source_paths(error: Error, scratch: &Path, source: &Path) -> 
     }
 }
 
-/// Removes a copy.
-pub(crate) fn remove(scratch: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(scratch) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Error::io("remove", scratch, error))
-        }
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::fixture;

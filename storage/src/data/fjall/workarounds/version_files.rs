@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::disk::dirs::sync_dir;
+use crate::disk::dirs::{list_if_exists, read_if_exists, sync_dir};
 use crate::{Error, Result};
 
 /// Contents of a database's `version` file.
@@ -19,30 +19,16 @@ pub(super) const CURRENT_BYTES: usize = 25;
 
 /// Verifies the checksum of each tree's version file.
 pub(crate) fn check_versions(dir: &Path) -> Result<()> {
-    let trees = dir.join("keyspaces");
-    let entries = match std::fs::read_dir(&trees) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(Error::io("list", trees, error)),
-    };
-    for entry in entries {
-        check_version(&entry.map_err(|error| Error::io("list", &trees, error))?.path())?;
-    }
-    Ok(())
+    list_if_exists(&dir.join("keyspaces"))?.iter().try_for_each(|tree| check_version(tree))
 }
 
 /// Verifies that a database with trees has its format file, and with rows in its first `count` trees has all of them.
 /// Fjall would create what is missing again, empty.
 pub(crate) fn check_trees(dir: &Path, count: usize) -> Result<()> {
     let format = dir.join("version");
-    let is_named = match std::fs::read(&format) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
-        // Fjall reports the format of another version.
-        read => read
-            .map_err(|error| Error::io("read", &format, error))?
-            .split_last()
-            .is_some_and(|(_, magic)| *magic == FORMAT[..3]),
-    };
+    let content = read_if_exists(&format)?.unwrap_or_default();
+    // Fjall reports the format of another version.
+    let is_named = content.split_last().is_some_and(|(_, magic)| *magic == FORMAT[..3]);
     if !is_named && dir.join("keyspaces/1").exists() {
         return Err(Error::Corrupt { path: format, offset: 0, what: "format of the database".to_owned() });
     }
@@ -100,12 +86,7 @@ pub(crate) fn corrupt_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     if differ_in_one(&read(&format), FORMAT) {
         spoiled.push((format, FORMAT.to_vec()));
     }
-    let trees = match std::fs::read_dir(dir.join("keyspaces")) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(spoiled),
-        trees => trees.map_err(|error| Error::io("list", dir, error))?,
-    };
-    for tree in trees {
-        let tree = tree.map_err(|error| Error::io("list", dir, error))?.path();
+    for tree in list_if_exists(&dir.join("keyspaces"))? {
         if !matches!(check_version(&tree), Err(Error::Corrupt { .. })) {
             continue;
         }
@@ -129,31 +110,20 @@ fn check_version(tree: &Path) -> Result<()> {
     let path = tree.join("current");
     let corrupt =
         |path: &Path, what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
-    let current = match std::fs::read(&path) {
-        Ok(current) => current,
+    let Some(current) = read_if_exists(&path)? else {
         // Fjall takes a tree without a pointer for one that was still being created, and deletes it.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let has_tables = tree.join("tables").read_dir().is_ok_and(|mut tables| tables.next().is_some());
-            return if has_tables {
-                Err(corrupt(&path, "tree version pointer: it is missing"))
-            } else {
-                Ok(())
-            };
-        }
-        Err(error) => return Err(Error::io("read", path, error)),
+        let has_tables = tree.join("tables").read_dir().is_ok_and(|mut tables| tables.next().is_some());
+        return if has_tables { Err(corrupt(&path, "tree version pointer: it is missing")) } else { Ok(()) };
     };
     let parts = (current.first_chunk::<8>(), current.get(8..24).and_then(|sum| sum.try_into().ok()));
     let ((Some(id), Some(sum)), CURRENT_BYTES, Some(0)) = (parts, current.len(), current.last()) else {
         return Err(corrupt(&path, "tree version pointer"));
     };
     let version = tree.join(format!("v{}", u64::from_le_bytes(*id)));
-    match std::fs::read(&version) {
-        Ok(bytes) if xxh3_128(&bytes) == u128::from_le_bytes(sum) => Ok(()),
-        Ok(_) => Err(corrupt(&version, "tree version, or the checksum in its pointer")),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(corrupt(&path, "tree version pointer: there is no such version"))
-        }
-        Err(error) => Err(Error::io("read", version, error)),
+    match read_if_exists(&version)? {
+        Some(bytes) if xxh3_128(&bytes) == u128::from_le_bytes(sum) => Ok(()),
+        Some(_) => Err(corrupt(&version, "tree version, or the checksum in its pointer")),
+        None => Err(corrupt(&path, "tree version pointer: there is no such version")),
     }
 }
 
