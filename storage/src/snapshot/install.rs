@@ -1,6 +1,6 @@
 //! Installs a snapshot from a stream, such as a backup file or a pipe.
 
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 
 use uuid::Uuid;
 
@@ -18,22 +18,19 @@ pub(super) fn install(
     from: &mut dyn Read,
     receive: impl FnOnce(Uuid) -> Result<Box<dyn SnapshotReceiver>>,
 ) -> Result<SnapshotInfo> {
-    let mut header = [0; HEADER_BYTES];
-    if fill(from, &mut header)? != HEADER_BYTES {
-        return Err(corrupt(0, "header (the stream is truncated)"));
-    }
-    let id = id_of(&header).ok_or_else(|| corrupt(0, "header"))?;
+    let mut piece = Vec::with_capacity(CHUNK_BYTES);
+    fill(from, &mut piece, HEADER_BYTES)?;
+    let header =
+        piece.first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupt(0, "header (the stream is truncated)"))?;
+    let id = id_of(header).ok_or_else(|| corrupt(0, "header"))?;
     let mut receiver = receive(id)?;
     let mut at = 0;
-    let mut piece = header.to_vec();
     while !piece.is_empty() {
         // Skip the bytes that an earlier attempt already wrote.
         let known = receiver.offset().saturating_sub(at).min(piece.len() as u64) as usize;
         receiver.write(&piece[known..])?;
         at += piece.len() as u64;
-        piece.resize(CHUNK_BYTES, 0);
-        let count = fill(from, &mut piece)?;
-        piece.truncate(count);
+        fill(from, &mut piece, CHUNK_BYTES)?;
     }
     if at < stored_bytes {
         return Err(corrupt(at, "end (the stream is truncated)"));
@@ -41,18 +38,10 @@ pub(super) fn install(
     receiver.finish()
 }
 
-/// Reads until `into` is full or the stream ends.
-fn fill(from: &mut dyn Read, into: &mut [u8]) -> Result<usize> {
-    let mut count = 0;
-    while count < into.len() {
-        match from.read(&mut into[count..]) {
-            Ok(0) => break,
-            Ok(more) => count += more,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(Error::io("read", NAME, error)),
-        }
-    }
-    Ok(count)
+/// Replaces `piece` with the next `len` bytes, or with fewer if the stream ends.
+fn fill(from: &mut dyn Read, piece: &mut Vec<u8>, len: usize) -> Result<usize> {
+    piece.clear();
+    from.take(len as u64).read_to_end(piece).map_err(|error| Error::io("read", NAME, error))
 }
 
 fn corrupt(offset: u64, what: &str) -> Error {
