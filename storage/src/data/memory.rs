@@ -13,7 +13,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 
 use super::statistics::Operations;
-use super::stream::{StreamReader, StreamWriter};
+use super::stream::{StreamReader, write_all};
 use super::{
     ApplicationDataStorage, DataImport, DataStatistics, DataView, Direction, Durability, Keyspace, Row,
     WriteBatch, Writer, WriterLock,
@@ -297,14 +297,6 @@ impl DataView for MemoryView {
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {
         let state = self.state()?;
-        let mut stream = StreamWriter::new(into);
-        for keyspace in Keyspace::ALL {
-            stream.keyspace(keyspace)?;
-            for (key, value) in &state.maps[keyspace.slot()] {
-                stream.row(key, value)?;
-            }
-            stream.end_keyspace()?;
-        }
-        stream.finish()
+        write_all(into, |keyspace| state.maps[keyspace.slot()].iter().map(Ok))
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::stream::StreamWriter;
+use super::stream::write_all;
 use super::{DataView, Direction, Keyspace, Row, WriteBatch, is_empty_range};
 use crate::Result;
 
@@ -93,16 +93,7 @@ pub(super) fn overlay<'a>(
 
 /// Exports a view by scanning it.
 pub(super) fn export(view: &dyn DataView, into: &mut dyn Write) -> Result<()> {
-    let mut stream = StreamWriter::new(into);
-    for keyspace in Keyspace::ALL {
-        stream.keyspace(keyspace)?;
-        for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
-            let (key, value) = row?;
-            stream.row(&key, &value)?;
-        }
-        stream.end_keyspace()?;
-    }
-    stream.finish()
+    write_all(into, |keyspace| view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward))
 }
 
 /// Merges two sorted sequences. A change overrides the row with the same key.

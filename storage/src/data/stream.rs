@@ -97,6 +97,23 @@ impl<'w> StreamWriter<'w> {
     }
 }
 
+/// Writes a complete stream. `rows` returns those of a keyspace, in ascending order.
+pub(super) fn write_all<B: AsRef<[u8]>, I: Iterator<Item = Result<(B, B)>>>(
+    into: &mut dyn Write,
+    rows: impl Fn(Keyspace) -> I,
+) -> Result<()> {
+    let mut stream = StreamWriter::new(into);
+    for keyspace in Keyspace::ALL {
+        stream.keyspace(keyspace)?;
+        for row in rows(keyspace) {
+            let (key, value) = row?;
+            stream.row(key.as_ref(), value.as_ref())?;
+        }
+        stream.end_keyspace()?;
+    }
+    stream.finish()
+}
+
 /// The position of a reader in the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Section {

@@ -13,7 +13,7 @@ use super::engine_error;
 use super::generation::Generation;
 use crate::data::merge::{self, Rows};
 use crate::data::statistics::Operations;
-use crate::data::stream::StreamWriter;
+use crate::data::stream::write_all;
 use crate::data::{DataView, Direction, Keyspace, MAX_KEY_BYTES, Row, is_empty_range};
 use crate::{Error, Result};
 
@@ -135,16 +135,9 @@ impl DataView for FjallView {
         if state.bytes() > 0 {
             return merge::export(self, into);
         }
-        let mut stream = StreamWriter::new(into);
-        for keyspace in Keyspace::ALL {
-            stream.keyspace(keyspace)?;
-            for guard in state.snapshot.iter(db.keyspace(keyspace)) {
-                let row = guard.into_inner();
-                let (key, value) = row.map_err(|error| engine_error("read", db.path(), error))?;
-                stream.row(&key, &value)?;
-            }
-            stream.end_keyspace()?;
-        }
-        stream.finish()
+        write_all(into, |keyspace| {
+            let rows = state.snapshot.iter(db.keyspace(keyspace));
+            rows.map(|guard| guard.into_inner().map_err(|error| engine_error("read", db.path(), error)))
+        })
     }
 }
