@@ -37,8 +37,7 @@ impl Executor<'_, '_> {
         self.update_indexes(&key, Some(&stored))?;
         self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         self.overlay.set_value(&key, Some(stored));
-        self.change(key, &head, expires_unix_ms, time, ChangeKind::Put(value));
-        Ok(done(&head, expires_unix_ms, time))
+        Ok(self.change(key, ChangeKind::Put(value), done(&head, expires_unix_ms, time)))
     }
 
     /// Removes a key that has a value. Removing an object's last key also removes the object.
@@ -64,22 +63,12 @@ impl Executor<'_, '_> {
         self.update_indexes(&key, None)?;
         self.overlay.set_head(&key.object, exists.then_some(head), self.counters.format)?;
         self.overlay.set_value(&key, None);
-        self.change(key, &head, 0, time, ChangeKind::Delete);
-        Ok(done(&head, 0, time))
+        Ok(self.change(key, ChangeKind::Delete, done(&head, 0, time)))
     }
 
     /// Reports the delete of a key that has no value, by which replicas release their captured samples.
     pub(super) fn note_absence(&mut self, key: ObjectKey, (revision, time): (u64, u64)) {
-        self.changes.push(Change {
-            key,
-            revision,
-            created_revision: 0,
-            version: 0,
-            expires_unix_ms: 0,
-            time,
-            kind: ChangeKind::Delete,
-            origin: Default::default(),
-        });
+        self.change(key, ChangeKind::Delete, Done { revision, time, ..Done::default() });
     }
 
     /// Updates the indexes for a key before its value is set. Reads nothing if no index covers the key.
@@ -102,17 +91,19 @@ impl Executor<'_, '_> {
         (counters.revision, counters.commit_time)
     }
 
-    fn change(&mut self, key: ObjectKey, head: &Head, expires_unix_ms: u64, time: u64, kind: ChangeKind) {
+    /// Emits the change of a key, and returns its result.
+    pub(super) fn change(&mut self, key: ObjectKey, kind: ChangeKind, done: Done) -> Done {
         self.changes.push(Change {
             key,
-            revision: head.revision,
-            created_revision: head.created_revision,
-            version: head.version,
-            expires_unix_ms,
-            time,
+            revision: done.revision,
+            created_revision: done.created_revision,
+            version: done.version,
+            expires_unix_ms: done.expires_unix_ms,
+            time: done.time,
             kind,
             origin: Default::default(),
         });
+        done
     }
 }
 

@@ -9,7 +9,7 @@ use super::Executor;
 use crate::Result;
 use crate::state::deletion::{Deletion, RemovalBudget};
 use crate::state::layout::{Head, Stored, Summary};
-use crate::state::{Change, ChangeKind, Done, expiry, usage};
+use crate::state::{ChangeKind, Done, expiry, usage};
 
 impl Executor<'_, '_> {
     /// Deletes an object that has entries, and removes as many of them as the budget allows, but at least
@@ -128,18 +128,8 @@ impl Executor<'_, '_> {
         let (revision, time) = self.next();
         deletion.version += 1;
         let Deletion { created_revision, version, .. } = *deletion;
-        let (expires_unix_ms, kind) = (0, ChangeKind::Delete);
-        self.changes.push(Change {
-            key,
-            revision,
-            created_revision,
-            version,
-            expires_unix_ms,
-            time,
-            kind,
-            origin: Default::default(),
-        });
-        Done { revision, created_revision, version, expires_unix_ms, time, value: None }
+        let done = Done { revision, created_revision, version, time, ..Done::default() };
+        self.change(key, ChangeKind::Delete, done)
     }
 
     pub(crate) fn store_deletion(&mut self, object: &ObjectId, deletion: Option<Deletion>) -> Result<()> {
