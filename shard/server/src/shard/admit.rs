@@ -227,7 +227,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// A query that cannot be served ends without a reply, and the subscriber continues with live events.
-    fn admit_cache(&self, query: Query, ticket: Ticket) -> Admitted<R> {
+    fn admit_cache(self: &Arc<Self>, query: Query, ticket: Ticket) -> Admitted<R> {
         let (keys, shard, now) = (self.encoder.keys(), self.encoder.shard(), R::wall_clock());
         let request = request::cache(keys, shard, query.key.as_str(), &query.parameters, now);
         let Some(request) =
@@ -235,19 +235,8 @@ impl<R: Runtime> RequestHandler<R> {
         else {
             return Admitted::Nothing;
         };
-        let (arrived, deadline) = self.times(None);
-        let streamed_until = arrived + self.limits.borrow().list_timeout;
-        let (plane, kind) = (Plane::Event, ReadKind::Cache(request));
-        Admitted::Read(AdmittedRead {
-            plane,
-            query,
-            kind,
-            linearizable: true,
-            arrived,
-            deadline,
-            streamed_until,
-            ticket,
-        })
+        let read = Parsed::Read { kind: ReadKind::Cache(request), linearizable: true, timeout: None };
+        self.admit_parsed(Ok(Some(read)), Plane::Event, query, ticket)
     }
 
     fn admit_sample(self: &Arc<Self>, sample: Sample, ticket: Ticket) -> Admitted<R> {
