@@ -68,11 +68,7 @@ impl<P> Default for Window<P> {
 impl<P: Copy + PartialEq> Window<P> {
     /// Builds a window from recovered entries, which are contiguous and follow `purged`, or start at `first`
     /// if nothing was purged.
-    pub(crate) fn recovered(
-        purged: Option<LogPosition>,
-        first: u64,
-        entries: VecDeque<EntryRef<P>>,
-    ) -> Self {
+    pub(crate) fn recovered(purged: Option<LogPosition>, first: u64, entries: VecDeque<EntryRef<P>>) -> Self {
         let payload_bytes = entries.iter().map(|entry| u64::from(entry.payload_bytes)).sum();
         Window { purged, first, entries, payload_bytes, ..Window::default() }
     }
@@ -174,13 +170,7 @@ impl<P: Copy + PartialEq> Window<P> {
 
     /// Adds the entries in `from..to`, which must all be cached, to `into` while they fit in `remaining` payload
     /// bytes. If `into` is empty, the first entry is always added.
-    pub(crate) fn take_cached(
-        &self,
-        from: u64,
-        to: u64,
-        mut remaining: u64,
-        into: &mut Vec<LogEntry>,
-    ) {
+    pub(crate) fn take_cached(&self, from: u64, to: u64, mut remaining: u64, into: &mut Vec<LogEntry>) {
         for entry in self.cache.from(from).take_while(|entry| entry.position.index < to) {
             let bytes = entry.payload.len() as u64;
             if bytes > remaining && !into.is_empty() {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use odgm_shard_protocol::protocol::refusal::repartitioning;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal, ReplyEncoder};
 use odgm_storage::data::spill::MemoryBudget;
-use odgm_transport::session::Query;
+use odgm_transport::session::{Query, ReplyStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -79,6 +79,21 @@ impl<R: Runtime> RequestHandler<R> {
         }
         let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
         query.respond(reply);
+    }
+
+    /// Answers a query with the replies of `send`. If that fails, the refusal is counted and becomes the last reply.
+    pub(super) fn answer_with(
+        &self,
+        plane: Plane,
+        query: Query,
+        send: impl FnOnce(&ReplyStream) -> Result<(), Refusal>,
+    ) {
+        let replies = query.stream();
+        if let Err(refused) = send(&replies) {
+            self.metrics.refused(plane.name(), refused.code.name());
+            // The caller may be gone.
+            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+        }
     }
 
     /// Returns the view for reads, unless new partitions have taken over.

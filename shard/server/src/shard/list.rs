@@ -5,7 +5,7 @@ use odgm_shard_protocol::protocol::end::Indexed;
 use odgm_shard_protocol::protocol::refusal::not_found;
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor};
 use odgm_storage::data::index::IndexValue;
-use odgm_transport::session::{Query, ReplyStream, Sample};
+use odgm_transport::session::{ReplyStream, Sample};
 use openraft_rt::Instant as _;
 use uuid::Uuid;
 
@@ -39,23 +39,6 @@ impl<R: Runtime> RequestHandler<R> {
     /// Streams a list. May block on disk I/O or on a slow caller. Stops when the caller is gone, the deadline
     /// passes, or the shard closes.
     pub(super) fn stream_list(
-        &self,
-        view: &ObjectView,
-        plane: Plane,
-        list: &ListRead,
-        query: Query,
-        deadline: R::Instant,
-    ) {
-        let replies = query.stream();
-        let outcome = self.send_list(view, plane, list, &replies, deadline);
-        if let Err(refused) = outcome {
-            self.metrics.refused(plane.name(), refused.code.name());
-            // The caller may be gone.
-            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
-        }
-    }
-
-    fn send_list(
         &self,
         view: &ObjectView,
         plane: Plane,

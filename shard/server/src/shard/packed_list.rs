@@ -5,9 +5,8 @@ use std::sync::Arc;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::request::HeldView;
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor, pack};
-use odgm_transport::session::{Query, ReplyStream};
+use odgm_transport::session::ReplyStream;
 use openraft_rt::Instant as _;
-use uuid::Uuid;
 
 use super::handler::RequestHandler;
 use super::held_views::MAX_VIEWS;
@@ -28,29 +27,9 @@ impl<R: Runtime> RequestHandler<R> {
         current: ObjectView,
         plane: Plane,
         list: &ListRead,
-        query: Query,
-        deadline: R::Instant,
-    ) {
-        let replies = query.stream();
-        let last = match self.send_packed(current, plane, list, &replies, deadline) {
-            Ok(end) => Err(end.encode()),
-            Err(refused) => {
-                self.metrics.refused(plane.name(), refused.code.name());
-                refused.reply_to("", Uuid::new_v4)
-            }
-        };
-        // The caller may be gone.
-        let _ = replies.send(last);
-    }
-
-    fn send_packed(
-        &self,
-        current: ObjectView,
-        plane: Plane,
-        list: &ListRead,
         replies: &ReplyStream,
         deadline: R::Instant,
-    ) -> Result<End, Refusal> {
+    ) -> Result<(), Refusal> {
         let view = match list.view {
             Some(HeldView::Id(id)) => self.views.get(id, R::uptime()).ok_or_else(|| {
                 let oldest = current.history().map_or(0, |history| history.oldest);
@@ -79,7 +58,9 @@ impl<R: Runtime> RequestHandler<R> {
         let (shard, next) = (self.encoder.shard(), next.as_ref().map(cursor::encode));
         let mut end = End::new(shard, self.encoder.incarnation(), view.revision(), count, next);
         end.view = held.map(|id| format!("{:032x}", u128::from_be_bytes(id)));
-        Ok(end)
+        // The caller may be gone.
+        let _ = replies.send(Err(end.encode()));
+        Ok(())
     }
 
     /// Returns the number of keys sent and, if more follow, the last of them.

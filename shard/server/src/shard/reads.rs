@@ -126,15 +126,19 @@ impl<R: Runtime> RequestHandler<R> {
             // After a panic the query has been answered.
             let _ = contain(|| match kind {
                 ReadKind::Point(point) => self.answer_point(&view, plane, &point, query),
-                ReadKind::List(list) if list.packed => {
-                    self.stream_packed(view, plane, &list, query, streamed_until)
-                }
+                ReadKind::List(list) if list.packed => self.answer_with(plane, query, |replies| {
+                    self.stream_packed(view, plane, &list, replies, streamed_until)
+                }),
                 ReadKind::List(list) if list.tally => {
                     self.answer_tally(&view, plane, &list, query, streamed_until)
                 }
-                ReadKind::List(list) => self.stream_list(&view, plane, &list, query, streamed_until),
+                ReadKind::List(list) => self.answer_with(plane, query, |replies| {
+                    self.stream_list(&view, plane, &list, replies, streamed_until)
+                }),
                 ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
-                ReadKind::Replay(replay) => self.stream_replay(&view, &replay, query, streamed_until),
+                ReadKind::Replay(replay) => self.answer_with(plane, query, |replies| {
+                    self.stream_replay(&view, &replay, replies, streamed_until)
+                }),
             });
             if let Some(key) = listed {
                 self.metrics.list_seconds.record(arrived.elapsed());

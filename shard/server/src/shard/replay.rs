@@ -3,9 +3,8 @@
 
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, ReplayRequest, pack};
 use odgm_storage::data::Direction;
-use odgm_transport::session::{Query, ReplyStream, Sample};
+use odgm_transport::session::{ReplyStream, Sample};
 use openraft_rt::Instant as _;
-use uuid::Uuid;
 
 use super::handler::RequestHandler;
 use super::read_ahead::{self, ReadAhead};
@@ -26,21 +25,6 @@ type Step = ((u64, u64), Option<Sample>);
 impl<R: Runtime> RequestHandler<R> {
     /// Streams a replay, like [`RequestHandler::stream_list`].
     pub(super) fn stream_replay(
-        &self,
-        view: &ObjectView,
-        replay: &ReplayRequest,
-        query: Query,
-        deadline: R::Instant,
-    ) {
-        let replies = query.stream();
-        if let Err(refused) = self.send_replay(view, replay, &replies, deadline) {
-            self.metrics.refused(Plane::Event.name(), refused.code.name());
-            // The caller may be gone.
-            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
-        }
-    }
-
-    fn send_replay(
         &self,
         view: &ObjectView,
         replay: &ReplayRequest,
