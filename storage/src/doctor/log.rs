@@ -113,22 +113,16 @@ pub(super) fn open(
     backend: LogBackend,
     dir: &Path,
     options: &LogLayer,
-) -> Result<(Arc<dyn AppendOnlyLogStorage>, Option<bool>)> {
+) -> Result<Arc<dyn AppendOnlyLogStorage>> {
     match backend {
         LogBackend::AppendLog => {
             let mut options = options.options.clone();
             if let Ok(Examined { segment_bytes: Some(bytes), .. }) = append_log::examine(&RealDisk, dir) {
                 options.segment_bytes = bytes;
             }
-            let log = AppendLog::open(Arc::new(RealDisk), dir, options)?;
-            let closed = log.was_closed_cleanly();
-            Ok((log, closed))
+            Ok(AppendLog::open(Arc::new(RealDisk), dir, options)?)
         }
-        LogBackend::Fjall => {
-            let log = FjallLog::open(Arc::new(RealDisk), dir, options.fjall.clone())?;
-            let closed = log.was_closed_cleanly();
-            Ok((log, closed))
-        }
+        LogBackend::Fjall => Ok(FjallLog::open(Arc::new(RealDisk), dir, options.fjall.clone())?),
         LogBackend::MemoryLog => {
             Err(Error::Refused { what: "log", reason: "memory_log stores nothing on disk".to_owned() })
         }

@@ -86,7 +86,7 @@ impl Doctor {
         let tail = report.findings.iter().find(|finding| finding.remedy == Remedy::CutTail);
         let Some((tail, layers)) = tail.zip(report.layers) else { return Ok(()) };
         // A clean close would hide from the node that the machine may have lost writes.
-        let (log, _) = log::open(layers.log, &self.log_dir(), options)?;
+        let log = log::open(layers.log, &self.log_dir(), options)?;
         wait_durable(|durable| log.group(SYSTEM)?.sync(durable))?;
         done.push(format!(
             "truncated the log tail at offset {:?} of {}",

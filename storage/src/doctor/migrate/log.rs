@@ -57,18 +57,18 @@ impl Doctor {
             return Ok(moved);
         }
         // Nothing is written to the old log, so its record of a clean close stays valid.
-        let (source, closed) = log::open(from, &dir, options)?;
-        if closed == Some(false) {
+        let source = log::open(from, &dir, options)?;
+        if source.was_closed_cleanly() == Some(false) {
             return Err(refused("the log was not closed cleanly: start and stop the node first"));
         }
-        let (target, _) = log::open(to, &dir, options)?;
+        let target = log::open(to, &dir, options)?;
         for group in source.groups() {
             moved.groups += 1;
             moved.entries += copy(group, &*source.group(group)?, &*target.group(group)?)?;
         }
         target.close()?;
         drop(target);
-        let (target, _) = log::open(to, &dir, options)?;
+        let target = log::open(to, &dir, options)?;
         compare(&*source, &*target)?;
         target.close()?;
         drop((source, target));
