@@ -134,8 +134,8 @@ pub fn read_or_not(printed: Result<(), Failure>) -> Result<(), Failure> {
 fn facts(to: &mut impl Write, facts: &Map<String, Value>) -> std::io::Result<()> {
     let facts: Vec<String> = facts
         .iter()
-        // These only serve to recognize an older node, which the message then names.
-        .filter(|(name, _)| !["original", "version"].contains(&name.as_str()))
+        // The message includes what these say.
+        .filter(|(name, _)| !["code", "original", "version"].contains(&name.as_str()))
         .map(|(name, value)| {
             format!("{name} {}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
         })

@@ -110,7 +110,8 @@ def test_the_package_has_the_version_of_the_program() -> None:
 
 def test_the_shared_cases_of_the_retry_rule(cpp: Driver) -> None:
     for case in json.loads((SHARED / "retries.json").read_text()):
-        replies = [None if code == "none" else refusal(code) for code in case["replies"]]
+        special = {"none": None, "LATER": case.get("later")}
+        replies = [special[code] if code in special else refusal(code) for code in case["replies"]]
         rid = "" if case["request"] == "read" else "rid"
         assert cpp("retries", rid=rid, replies=replies[:-1]) == "retry", case
         result = cpp.result("retries", rid=rid, replies=replies, times_out=case.get("times_out", False))

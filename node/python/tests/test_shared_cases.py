@@ -31,7 +31,7 @@ def test_retries(case: dict[str, Any]) -> None:
             retry.deadline = 0
         if reply == "none":
             retry.unanswered()
-        refused = None if reply == "none" else refusal(reply)
+        refused = None if reply == "none" else from_refusal(case["later"]) if reply == "LATER" else refusal(reply)
         try:
             retry.after(refused)
         except odgm.Error as error:

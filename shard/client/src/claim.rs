@@ -21,7 +21,7 @@ pub use self::held::Claim;
 use self::held::{Held, Queue};
 use super::attempt::Attempt;
 use super::collection::invalid;
-use super::lock::{in_background, is_temporary};
+use super::lock::in_background;
 use super::write::Request;
 use super::{ClientError, Collection, Result, wire};
 
@@ -197,7 +197,7 @@ impl Search {
             let is_last = left() < Duration::from_millis(1);
             match self.claim(if is_last { Next::All } else { next }).await {
                 Ok(None) if !is_last => {}
-                Err(error) if is_temporary(&error) && !is_last && !left().is_zero() => {
+                Err(error) if error.is_temporary() && !is_last && !left().is_zero() => {
                     tracing::warn!(%error, "failed to claim; retrying");
                     tokio::time::sleep(POLL.min(left())).await;
                 }

@@ -70,10 +70,17 @@ impl ClientError {
             || matches!(self.code(), Some(Code::NotLeader | Code::Unavailable | Code::Timeout))
     }
 
-    /// Returns the error code if the cluster refused the request.
+    /// Returns whether the same request may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(self, ClientError::Unknown { .. })
+            || matches!(self, ClientError::Refused(last) if last.code.retry())
+    }
+
+    /// Returns the error code if the cluster refused the request. Returns `None` for a code of a later version, which
+    /// [`Refusal::name`] has.
     pub fn code(&self) -> Option<Code> {
         match self {
-            ClientError::Refused(refused) => Some(refused.code),
+            ClientError::Refused(refused) => Code::parse(refused.name()),
             _ => None,
         }
     }

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 pub use self::held::Lock;
-pub(super) use self::held::{RETRY_DELAY, in_background, is_temporary};
+pub(super) use self::held::{RETRY_DELAY, in_background};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::{duration_text, millis};
 use odgm_shard_protocol::protocol::{Body, Code};
@@ -164,7 +164,7 @@ impl Contender {
                 Err(error) if wait.is_zero() => return Err(error),
                 Err(error) if error.code() == Some(Code::Locked) => (is_queued, late_grants) = (true, 0),
                 Err(error) if error.is_outage() && took >= left => return Err(error),
-                Err(error) if error.is_outage() || (is_queued && is_temporary(&error)) => {
+                Err(error) if error.is_outage() || (is_queued && error.is_temporary()) => {
                     tokio::time::sleep(RETRY_DELAY).await
                 }
                 Err(error) => return Err(error),

@@ -66,8 +66,7 @@ impl GridClient {
                 Err(error) => error,
             };
             let is_pending = error.code() == Some(pending);
-            let is_outage =
-                matches!(error, ClientError::Unknown { .. }) || error.code().is_some_and(Code::retry);
+            let is_outage = error.is_temporary();
             is_waiting |= is_pending;
             let has_time = Instant::now() + Duration::from_millis(1) < until;
             // The last request of an anonymous caller does not wait, which gives up its place.

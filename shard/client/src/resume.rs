@@ -418,7 +418,7 @@ impl Resumed<'_> {
                 Ok(())
             }
             // The collection has no events, until they are enabled.
-            (ClientError::Refused(refused), Start::Now) if refused.code == Code::Unsupported => {
+            (ClientError::Refused(refused), Start::Now) if refused.name() == Code::Unsupported.name() => {
                 track.unplace(&mut self.ready);
                 track.due = Instant::now() + self.check_interval;
                 Ok(())

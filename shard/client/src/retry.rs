@@ -48,9 +48,9 @@ enum Verdict {
 }
 
 fn verdict(kind: Kind, refusal: &Refusal) -> Verdict {
+    let is_rate_limit = refusal.name() == Code::Busy.name() && refusal.facts.contains_key("limit");
     match (refusal.code, kind) {
-        // The fact `limit` marks a limit on the write rate.
-        (Code::Busy, Kind::Copy) if refusal.facts.contains_key("limit") => Verdict::Throttled,
+        (_, Kind::Copy) if is_rate_limit => Verdict::Throttled,
         (Code::NotLeader | Code::Busy | Code::Unavailable | Code::Timeout, _) => Verdict::Retry,
         (Code::NoCollection | Code::ReadOnly | Code::Quota, Kind::Read | Kind::Change) => Verdict::Confirm,
         // An earlier attempt may have been applied before a repartition, or before a permission was revoked.
@@ -149,6 +149,8 @@ impl Retry {
 
 #[cfg(test)]
 mod tests {
+    use odgm_transport::session::ErrorReply;
+
     use super::*;
 
     #[derive(Debug, serde::Deserialize)]
@@ -157,7 +159,18 @@ mod tests {
         replies: Vec<String>,
         #[serde(default)]
         times_out: bool,
+        later: Option<serde_json::Value>,
         then: String,
+    }
+
+    impl Case {
+        fn refusal(&self, reply: &str) -> Option<Refusal> {
+            let Some(later) = self.later.as_ref().filter(|later| later["code"] == reply) else {
+                return Code::parse(reply).map(|code| Refusal::new(code, ""));
+            };
+            let reply = ErrorReply { payload: later.to_string().into(), encoding: String::new() };
+            Some(Refusal::decode(&reply).unwrap())
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,9 +190,13 @@ mod tests {
                 if reply == "none" {
                     retry.unanswered();
                 }
-                outcome = retry.after(Code::parse(reply).map(|code| Refusal::new(code, ""))).await;
+                outcome = retry.after(case.refusal(reply)).await;
             }
-            let then = outcome.map_or_else(|error| error.code().map_or("unknown", Code::name), |()| "retry");
+            let then = match &outcome {
+                Ok(()) => "retry",
+                Err(ClientError::Refused(refusal)) => refusal.name(),
+                Err(_) => "unknown",
+            };
             assert_eq!(then, case.then, "{case:?}");
         }
     }

@@ -14,7 +14,7 @@ use odgm_transport::session::Sample;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::lock::{RETRY_DELAY, is_temporary};
+use crate::lock::RETRY_DELAY;
 use crate::write::Request;
 use crate::{ClientError, Consistency, Found, GridClient, Result, wire};
 
@@ -159,7 +159,7 @@ impl Held {
         let (was_settled, key) = (self.renewing.is_none(), claim_key(&self.key.object));
         let rid = self.renewing.get_or_insert_with(wire::generated_rid);
         let reply = client.command(&self.queue.collection, &key, request, rid).await;
-        if reply.as_ref().err().is_none_or(|error| was_settled && error.code().is_some()) {
+        if reply.as_ref().err().is_none_or(|error| was_settled && matches!(error, ClientError::Refused(_))) {
             self.renewing = None;
         }
         self.revision = wire::attachment(&reply?)?.revision;
@@ -188,7 +188,7 @@ async fn keep(Queue { client, ttl, .. }: Queue, held: Arc<Mutex<Held>>) {
         let is_repeat = held.renewing.is_some();
         pause = match Box::pin(held.renew(&client.for_renewals(ttl))).await {
             Ok(()) if !is_repeat => ttl / 3,
-            Err(error) if !is_temporary(&error) => return,
+            Err(error) if !error.is_temporary() => return,
             _ => RETRY_DELAY,
         };
     }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::write::Request;
-use crate::{ClientError, Condition, Edit, GridClient, Result, wire};
+use crate::{Condition, Edit, GridClient, Result, wire};
 
 /// Delay after a request that failed.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -134,7 +134,7 @@ impl Grant {
             let sent = uptime::now();
             match self.send(&client, Edit::Touch(duration_text(*ttl))).await {
                 Ok(()) => return Some(sent),
-                Err(error) if is_temporary(&error) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) if error.is_temporary() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(_) => return None,
             }
         }
@@ -164,10 +164,6 @@ impl GridClient {
         client.priority = Priority::InteractiveHigh;
         client
     }
-}
-
-pub(crate) fn is_temporary(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unknown { .. }) || error.code().is_some_and(Code::retry)
 }
 
 /// Runs cleanup on the current runtime. Without a runtime, the lock or the place expires by itself.

@@ -12,6 +12,8 @@ use crate::object::id::NameError;
 
 /// The encoding of refusals, END records and transaction results.
 pub const JSON: &str = "application/json";
+/// The fact that keeps the code of a later version.
+const LATER_CODE: &str = "code";
 
 /// Whether a refused command took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +22,7 @@ pub enum Effect {
     /// The command did not take effect, as far as the replying replica knows.
     No,
     /// The outcome is unknown.
+    #[serde(other)]
     Unknown,
 }
 
@@ -100,7 +103,8 @@ codes! {
 /// An error reply before it is encoded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refusal {
-    /// The error code.
+    /// The error code. For a code of a later version, this is the one of `UNSUPPORTED`, `BUSY`, `UNAVAILABLE` and
+    /// `INTERNAL` that has the same `applied` and `retry`, and [`Refusal::name`] returns the original.
     pub code: Code,
     /// A human-readable description.
     pub message: String,
@@ -138,6 +142,11 @@ impl Refusal {
         Refusal { code, message: message.into(), id: None, facts: Map::new() }
     }
 
+    /// Returns the code as the node sent it, also if this version does not know it.
+    pub fn name(&self) -> &str {
+        self.facts.get(LATER_CODE).and_then(Value::as_str).unwrap_or_else(|| self.code.name())
+    }
+
     /// Adds a field to `facts`.
     #[must_use]
     pub fn with(mut self, fact: &str, value: impl Into<Value>) -> Self {
@@ -154,13 +163,15 @@ impl Refusal {
 
     /// Encodes the refusal as an error reply.
     pub fn encode(&self) -> ErrorReply {
+        let mut facts = self.facts.clone();
+        facts.remove(LATER_CODE);
         let wire = Wire {
-            code: self.code.name().to_owned(),
+            code: self.name().to_owned(),
             message: self.message.clone(),
             applied: self.code.applied(),
             retry: self.code.retry(),
             id: self.id.clone(),
-            facts: self.facts.clone(),
+            facts,
         };
         let payload = serde_json::to_vec(&wire).expect("strings and JSON values always serialize");
         ErrorReply { payload: payload.into(), encoding: JSON.to_owned() }
@@ -178,7 +189,7 @@ impl Refusal {
     /// has been observed to deliver the reply to one request to the caller of another.
     pub fn answers(&self, parameters: &str) -> bool {
         match (&self.id, id_of(parameters)) {
-            (Some(id), Some(own)) if self.code != Code::Internal => *id == own.simple().to_string(),
+            (Some(id), Some(own)) if self.name() != Code::Internal.name() => *id == own.simple().to_string(),
             // A version 5 id is derived from a `rid`, but this request had none.
             (Some(id), None) => !Uuid::parse_str(id).is_ok_and(|id| id.get_version_num() == 5),
             _ => true,
@@ -187,8 +198,16 @@ impl Refusal {
 
     /// Decodes an odgm error reply; returns `None` for a foreign reply or an END record.
     pub fn decode(reply: &ErrorReply) -> Option<Self> {
-        let wire: Wire = serde_json::from_slice(&reply.payload).ok()?;
-        let code = Code::parse(&wire.code)?;
+        let mut wire: Wire = serde_json::from_slice(&reply.payload).ok()?;
+        let code = Code::parse(&wire.code).unwrap_or_else(|| {
+            wire.facts.insert(LATER_CODE.to_owned(), wire.code.into());
+            match (wire.applied, wire.retry) {
+                (Effect::No, false) => Code::Unsupported,
+                (Effect::No, true) => Code::Busy,
+                (Effect::Unknown, true) => Code::Unavailable,
+                (Effect::Unknown, false) => Code::Internal,
+            }
+        });
         Some(Refusal { code, message: wire.message, id: wire.id, facts: wire.facts })
     }
 
@@ -210,7 +229,7 @@ fn id_of(parameters: &str) -> Option<Uuid> {
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.code.name(), self.message)
+        write!(f, "{}: {}", self.name(), self.message)
     }
 }
 

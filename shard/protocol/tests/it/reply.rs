@@ -160,8 +160,19 @@ fn state_refusals_map_to_their_codes() {
 
 #[test]
 fn error_from_another_server_is_recognized_as_foreign() {
-    for payload in ["Timeout", "{}", r#"{"code":"MINE","applied":"no","retry":false}"#, ""] {
+    for payload in ["Timeout", "{}", r#"{"code":"MINE"}"#, ""] {
         let error = ErrorReply { payload: payload.into(), encoding: String::new() };
         assert_eq!(reply::decode(Err(error.clone())), Answer::Foreign(error));
+    }
+}
+
+#[test]
+fn a_refusal_with_an_unknown_code_keeps_its_name_and_its_fields() {
+    for (applied, retry) in [("no", false), ("no", true), ("unknown", false), ("unknown", true)] {
+        let sent = format!(r#"{{"code":"MINE","message":"m","applied":"{applied}","retry":{retry},"x":1}}"#);
+        let error = ErrorReply { payload: sent.into(), encoding: "application/json".into() };
+        let refusal = Refusal::decode(&error).unwrap();
+        assert_eq!(refusal.to_string(), "MINE: m");
+        assert_eq!(refusal.encode(), error);
     }
 }
