@@ -106,10 +106,16 @@ pub(super) fn require(map: &ClusterMap, wanted: u32, feature: &str) -> Result<()
     if without(map, wanted).is_empty() {
         return Ok(());
     }
-    Err(Refused::NotNow(match names(map, |node| node.program.reads() < wanted).as_slice() {
-        [] => format!("{feature} requires a finalized upgrade; run `odgm cluster finalize` first"),
-        older => format!("{feature} requires a newer version on {}; upgrade first", older.join(", ")),
-    }))
+    Err(match names(map, |node| node.program.reads() < wanted).as_slice() {
+        // Only an operator can end this wait, so the client must not retry.
+        [] => Refused::Invalid(format!(
+            "{feature} requires a finalized upgrade; run `odgm cluster finalize` first"
+        )),
+        older => Refused::NotNow(format!(
+            "{feature} requires a newer version on {}; upgrade first",
+            older.join(", ")
+        )),
+    })
 }
 
 /// Returns the names of the members that prevent the use of format version `wanted`.
