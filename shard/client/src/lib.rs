@@ -29,6 +29,7 @@ mod endpoints;
 mod error;
 pub mod failover;
 mod grid;
+mod lenient;
 mod list;
 mod listed;
 mod lock;

@@ -25,9 +25,11 @@ struct Remembers {
 }
 
 #[derive(Deserialize)]
+#[serde(bound = "T: DeserializeOwned")]
 struct Captures<T> {
     collection: String,
-    capture: Option<Vec<T>>,
+    #[serde(default, deserialize_with = "crate::lenient::structs")]
+    capture: Vec<T>,
 }
 
 impl GridClient {
@@ -62,7 +64,7 @@ impl GridClient {
     pub async fn captures<T: DeserializeOwned>(&self, collection: &CollectionName) -> Result<Vec<T>> {
         let answer = self.ask_meta(collection, None).await?;
         self.remember(collection, wire::json(&answer)?);
-        Ok(wire::json::<Captures<T>>(&answer)?.capture.unwrap_or_default())
+        Ok(wire::json::<Captures<T>>(&answer)?.capture)
     }
 
     /// Makes one attempt to fetch the captures of all collections that the login may use.
@@ -83,7 +85,9 @@ impl GridClient {
             let mut replies = self.session.call(Call::new(key, self.options.deadline))?;
             while let Some(Ok(sample)) = replies.next().await {
                 let Captures { collection, capture } = wire::json(&sample)?;
-                all.extend(CollectionName::parse(&collection).ok().zip(capture));
+                all.extend(
+                    CollectionName::parse(&collection).ok().zip((!capture.is_empty()).then_some(capture)),
+                );
             }
         }
         Ok(all)

@@ -63,8 +63,8 @@ pub struct Identity {
     /// The cluster format in use, or 0 if it is not reported.
     #[serde(default)]
     pub formats: u32,
-    /// Who may write.
-    #[serde(default)]
+    /// Who may write. A role of a later version is reported as the default; the nodes enforce it.
+    #[serde(default, deserialize_with = "crate::lenient::or_default")]
     pub role: CollectionRole,
     /// How often the collection was promoted.
     #[serde(default)]
