@@ -36,8 +36,8 @@ impl GridClient {
         payload: Option<bytes::Bytes>,
     ) -> Result<serde_json::Value> {
         let given = parameters.iter().find(|(name, _)| *name == "rid").map(|(_, rid)| (*rid).to_owned());
-        let generated = || op.filter(|op| *op != "status").map(|_| wire::generated_rid());
-        let rid = given.or_else(generated);
+        let changes = op.is_some_and(|op| op != "status");
+        let rid = given.or_else(|| changes.then(wire::generated_rid));
         let mut asked = Vec::new();
         asked.extend(op.map(|op| ("op", op)));
         asked.extend(parameters.iter().filter(|(name, _)| *name != "rid"));
@@ -48,7 +48,7 @@ impl GridClient {
         call.timeout = ADMIN_ATTEMPT.max(self.options.attempt);
         // Shard requests are safe to repeat: they compact, take a snapshot, or transfer leadership.
         let repeats = if path.starts_with("shards/") { Repeats::Harmless } else { Repeats::Once };
-        let question = Question { call, collection: None, rid, changes: op.is_some(), repeats };
+        let question = Question { call, collection: None, rid, changes, repeats };
         wire::json(&self.ask(&question).await?)
     }
 }

@@ -26,7 +26,7 @@ mod txn;
 mod wildcards;
 
 pub use attachment::Attachment;
-pub use cause::Cause;
+pub use cause::{Cause, compare_version};
 pub use encode::{Encoded, encode_command};
 pub use keys::{CommandTarget, DataQuery, Keys, PartitionChunk, Plane, ShardAddress, partition_clock};
 pub use refusal::{Code, Effect, Refusal};

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 pub(crate) use odgm_shard_client::copy::Tally;
-use odgm_shard_server::cluster::Replication;
-use odgm_shard_server::cluster::description::CollectionDefinition;
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::cluster::collection::MAX_PARTITIONS;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// The first record of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -16,7 +17,7 @@ pub(crate) struct Header {
     pub(crate) created_unix_ms: u64,
     /// The version of the program that wrote the backup.
     pub(crate) version: String,
-    pub(crate) collections: Vec<CollectionDefinition>,
+    pub(crate) collections: Vec<Settings>,
     /// Greater than the order and the time of every backup that was in the directory. Backups are sorted by the greater
     /// of their order and their time, so a wrong clock cannot reorder them.
     #[serde(default)]
@@ -32,6 +33,34 @@ pub(crate) struct Header {
     /// The ranges of keys that were unreadable in the data directory of a stopped node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<String>,
+}
+
+/// The settings of a collection, as its node reported them. Only a node interprets them, so a backup also keeps those
+/// that this version does not know.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) name: String,
+    pub(crate) partitions: u32,
+    pub(crate) replication: String,
+    #[serde(flatten)]
+    pub(crate) others: Map<String, Value>,
+}
+
+impl Settings {
+    /// Checks the settings that the layout of a backup depends on, and returns the name.
+    pub(crate) fn validate(&self) -> Result<CollectionName, String> {
+        if !(1..=MAX_PARTITIONS).contains(&self.partitions) {
+            return Err(format!("partitions is {}, must be 1 to {MAX_PARTITIONS}", self.partitions));
+        }
+        CollectionName::parse(&self.name).map_err(|error| error.to_string())
+    }
+
+    /// Returns the body of a request that leaves out some settings.
+    pub(crate) fn without(&self, names: &[&str]) -> Value {
+        let mut settings = self.clone();
+        settings.others.retain(|name, _| !names.contains(&name.as_str()));
+        serde_json::json!(settings)
+    }
 }
 
 /// The identity of a collection, and its state just before it was copied.
@@ -64,11 +93,11 @@ impl Header {
         }
     }
 
-    pub(crate) fn add(&mut self, description: CollectionDefinition, mut source: Source) {
-        if description.spec.replication != Replication::Raft {
+    pub(crate) fn add(&mut self, description: Settings, mut source: Source) {
+        if description.replication != "raft" {
             source.revisions = 0;
         }
-        self.sources.insert(description.spec.name.clone(), source);
+        self.sources.insert(description.name.clone(), source);
         self.collections.push(description);
     }
 }

@@ -39,7 +39,7 @@ pub fn run(input: &[u8]) -> bool {
     for section in &backup.sections {
         assert_eq!(tallies.remove(&section.number).unwrap_or_default(), section.tally);
     }
-    let partitions = backup.header.collections.iter().map(|collection| collection.spec.partitions as usize);
+    let partitions = backup.header.collections.iter().map(|collection| collection.partitions as usize);
     assert_eq!(backup.sections.len(), partitions.sum::<usize>());
     true
 }
@@ -62,6 +62,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let collection = json!({
         "name": "c",
         "partitions": 2,
+        "replication": "raft",
         "events": {"retain": {"age": "1h 30m", "bytes": "1MiB"}},
         "indexes": [{"name": "n", "path": "/n"}],
         "capture": [{"keys": "fleet/**"}],

@@ -30,9 +30,9 @@ pub(super) struct Held {
 impl Label {
     pub(super) fn of(header: &Header) -> Self {
         let collections = header.collections.iter().map(|collection| {
-            let source = header.sources.get(&collection.spec.name);
+            let source = header.sources.get(&collection.name);
             Held {
-                name: hash(&collection.spec.name),
+                name: hash(&collection.name),
                 origin: source.map(|source| hash(&source.origin)),
                 incarnation: source.map_or(0, |source| hash(&source.incarnation)),
                 revisions: source.map_or(0, |source| source.revisions),

@@ -44,7 +44,7 @@ pub(crate) fn verify(
     let header =
         header.map_err(|error| frames.damaged(&format!("invalid header in a {kind:?} frame: {error}")))?;
     let mut partitions = BTreeMap::new();
-    for spec in header.collections.iter().map(|collection| &collection.spec) {
+    for spec in &header.collections {
         spec.validate().map_err(|error| frames.damaged(&format!("invalid description: {error}")))?;
         if partitions.insert(spec.name.as_str(), spec.partitions).is_some() {
             return Err(frames.damaged(&format!("collection {} is described twice", spec.name)));

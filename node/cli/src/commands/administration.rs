@@ -1,4 +1,4 @@
-//! Commands for collections, nodes and shards. `-o json` prints the replies of the cluster unchanged; text
+//! Commands for collections, nodes and shards. `-o json` prints the replies of the cluster; text
 //! output shows lists as tables.
 
 use std::time::{Duration, Instant};
@@ -64,7 +64,8 @@ pub(super) async fn collection(
         } => {
             let body = match file {
                 Some(path) => {
-                    description::settings::<CollectionDefinition>(&name, Some(&path), &read(&path)?)?
+                    description::settings::<CollectionDefinition>(client, &name, Some(&path), &read(&path)?)
+                        .await?
                 }
                 None => {
                     let mut capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
@@ -80,13 +81,14 @@ pub(super) async fn collection(
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
                     let given = Value::Object(given.collect()).to_string();
-                    description::settings::<CollectionDefinition>(&name, None, given.as_bytes())?
+                    description::settings::<CollectionDefinition>(client, &name, None, given.as_bytes())
+                        .await?
                 }
             };
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
         Collection::Update { name, file, rid } => {
-            let body = description::settings::<UpdateBody>(&name, Some(&file), &read(&file)?)?;
+            let body = description::settings::<UpdateBody>(client, &name, Some(&file), &read(&file)?).await?;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,
@@ -96,7 +98,7 @@ pub(super) async fn collection(
         Collection::Promote { name } => change_collection(client, &name, "promote", None, None).await?,
         Collection::Demote { name } => change_collection(client, &name, "demote", None, None).await?,
         Collection::Describe { name } => {
-            client.admin(&format!("collections/{name}"), None, &[], None).await?
+            description::as_file(&name, &description::fetch(client, Some(&name)).await?)
         }
         Collection::List => return list_collections(client, format).await,
     };
@@ -108,7 +110,7 @@ pub(super) async fn collection(
 }
 
 async fn list_collections(client: &GridClient, format: Format) -> Result<(), Failure> {
-    let mut listed = client.admin("collections", None, &[], None).await?;
+    let mut listed = description::fetch(client, None).await?;
     // Nodes of earlier versions report no sizes.
     let overview = health::overview(client).await.unwrap_or_default();
     for collection in listed.as_array_mut().into_iter().flatten().filter(|collection| collection.is_object())

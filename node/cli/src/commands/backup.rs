@@ -150,10 +150,10 @@ pub(super) fn contents(header: &Header, sections: &[Section]) -> String {
 /// Describes a backup as JSON.
 pub(super) fn describe(header: &Header, sections: &[Section]) -> Value {
     let collections = header.collections.iter().map(|collection| {
-        let (spec, mut described) = (&collection.spec, json!(tally_of(sections, &collection.spec.name)));
-        described["name"] = json!(spec.name);
-        (described["replication"], described["partitions"]) =
-            (json!(spec.replication), json!(spec.partitions));
+        let mut described = json!(tally_of(sections, &collection.name));
+        described["name"] = json!(collection.name);
+        described["replication"] = json!(collection.replication);
+        described["partitions"] = json!(collection.partitions);
         described
     });
     json!({

@@ -132,7 +132,7 @@ async fn show_local_status(
 async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
     let nodes = client.admin("nodes", None, &[], None).await?;
     let (collections, cluster, health) = tokio::join!(
-        client.admin("collections", None, &[], None),
+        super::description::fetch(client, None),
         client.admin("cluster", None, &[], None),
         health::availability(client)
     );

@@ -77,6 +77,13 @@ impl Document {
         (!place.is_empty()).then(|| place.join(", "))
     }
 
+    /// Keeps only some of the top-level keys. Errors still name the lines of the original text.
+    pub fn retain(&mut self, keeps: impl Fn(&str, &serde_json::Value) -> bool) {
+        if let Value::Dict(_, fields) = &mut self.tree {
+            fields.retain(|key, value| keeps(key, &serde_json::to_value(value).unwrap_or_default()));
+        }
+    }
+
     /// Sets `name`, if the document has none.
     ///
     /// # Errors

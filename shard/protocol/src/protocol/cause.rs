@@ -44,6 +44,13 @@ impl fmt::Display for Cause<'_> {
     }
 }
 
+/// Compares the version that a node reports with that of this program.
+pub fn compare_version(version: &str) -> std::cmp::Ordering {
+    let numbers =
+        |version: &str| Vec::from_iter(version.split('.').map_while(|part| part.parse::<u32>().ok()));
+    numbers(version).cmp(&numbers(VERSION))
+}
+
 impl Refusal {
     /// Rejects an unknown operation, parameter or key of a description. The fact `version` lets a client tell a
     /// mistake from a feature that the node lacks.
@@ -53,11 +60,9 @@ impl Refusal {
 
     /// Returns whether the node does not know a part of the request, and is older than this program.
     pub fn is_from_older_version(&self) -> bool {
-        let numbers =
-            |version: &str| Vec::from_iter(version.split('.').map_while(|part| part.parse::<u32>().ok()));
         let version = self.facts.get("version").and_then(|version| version.as_str());
         self.code == Code::InvalidParameter
-            && numbers(version.unwrap_or_default()) < numbers(VERSION)
+            && compare_version(version.unwrap_or_default()).is_lt()
             && (matches!(self.cause(), Some(Cause::UnknownParameter(_)))
                 || UNKNOWN.iter().any(|wording| self.message.contains(wording)))
     }

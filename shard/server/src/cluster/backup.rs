@@ -19,7 +19,8 @@ pub fn record(
 ) -> Result<Operation, Refused> {
     let collection =
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
-    if collection.record.origin() != origin {
+    // The command line of 0.3.0 sends the incarnation, because its plain read returns no origin.
+    if ![collection.record.origin(), &collection.record.incarnation].contains(&origin) {
         return Err(Refused::Invalid(format!("id is not the origin of collection {name}")));
     }
     let record = CollectionRecord { backup: Some(backup), ..collection.record.clone() };

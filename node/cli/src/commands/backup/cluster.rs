@@ -8,10 +8,12 @@ use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
 use odgm_shard_client::{ClientError, Consistency, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_server::cluster::description::CollectionDefinition;
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::backup::{BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Source, blocking};
+use crate::backup::{
+    BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Settings, Source, blocking,
+};
 use crate::commands::description;
 use crate::commands::progress::{self, Unit};
 use crate::output::{self, Failure};
@@ -32,8 +34,8 @@ pub(super) async fn copy(
     for described in describe(client, names).await? {
         let (name, description) = parse(&described)?;
         if described["restore"]["complete"] != false {
-            let source = inspect(client, &name, description.spec.partitions, &described).await?;
-            collections.push((name, description.spec.partitions, source.incarnation.clone()));
+            let source = inspect(client, &name, description.partitions, &described).await?;
+            collections.push((name, description.partitions, source.incarnation.clone()));
             backup.header.add(description, source);
         } else if names.is_empty() {
             backup.header.left_out.push(name.to_string());
@@ -75,23 +77,20 @@ pub(super) async fn copy(
 async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<Value>, Failure> {
     let mut described = Vec::new();
     if names.is_empty() {
-        let all = client.admin("collections", None, &[], None).await?;
+        let all = description::fetch(client, None).await?;
         described.extend(all.as_array().into_iter().flatten().cloned());
     }
     for name in std::collections::BTreeSet::from_iter(names) {
-        described.push(client.admin(&format!("collections/{name}"), None, &[], None).await?);
+        described.push(description::fetch(client, Some(name)).await?);
     }
     Ok(described)
 }
 
-fn parse(described: &Value) -> Result<(CollectionName, CollectionDefinition), Failure> {
+fn parse(described: &Value) -> Result<(CollectionName, Settings), Failure> {
     let malformed = |problem: String| ClientError::Malformed(format!("invalid description: {problem}"));
-    let name = CollectionName::parse(described["name"].as_str().unwrap_or_default());
-    let name = name.map_err(|error| malformed(error.to_string()))?;
     let settings =
-        description::settings::<CollectionDefinition>(&name, None, described.to_string().as_bytes())?;
-    let description = serde_json::from_slice(&settings).map_err(|error| malformed(error.to_string()))?;
-    Ok((name, description))
+        Settings::deserialize(&described["settings"]).map_err(|error| malformed(error.to_string()))?;
+    Ok((settings.validate().map_err(malformed)?, settings))
 }
 
 /// Returns the identity and the state of a collection, for which it lists one key of each partition.

@@ -123,7 +123,7 @@ fn inspect(
                 collection.spec.name
             ));
         }
-        header.add(collection.definition(), source);
+        header.add(serde_json::from_value(serde_json::json!(collection.definition()))?, source);
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));
     }

@@ -121,7 +121,7 @@ fn unreadable(error: std::io::Error) -> Failure {
 }
 
 async fn tally(client: &GridClient, target: &Target, bar: &ProgressBar) -> Result<Tally, Failure> {
-    let partitions = futures_util::stream::iter(0..target.description.spec.partitions);
+    let partitions = futures_util::stream::iter(0..target.description.partitions);
     let tallies = partitions.map(|partition| tally_partition(client, target, Partition(partition), bar));
     Ok(Tally::sum(&tallies.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>().await?))
 }

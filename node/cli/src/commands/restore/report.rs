@@ -55,12 +55,11 @@ pub(super) fn checked(format: Format, file: &Location, backup: &Backup) -> Resul
     let (header, sections) = (&backup.header, &backup.sections);
     if format == Format::Text {
         let rows = header.collections.iter().map(|collection| {
-            let (spec, tally) = (&collection.spec, tally_of(sections, &collection.spec.name));
-            let kind = json!(spec.replication).as_str().unwrap_or_default().to_owned();
+            let tally = tally_of(sections, &collection.name);
             vec![
-                spec.name.clone(),
-                kind,
-                spec.partitions.to_string(),
+                collection.name.clone(),
+                collection.replication.clone(),
+                collection.partitions.to_string(),
                 tally.objects.to_string(),
                 progress::size(tally.bytes),
             ]

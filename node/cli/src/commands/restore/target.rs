@@ -6,11 +6,10 @@ use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Cause, Code, Plane, Refusal};
-use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_transport::session::Call;
 use serde_json::{Value, json};
 
-use crate::backup::{Backup, Header};
+use crate::backup::{Backup, Header, Settings};
 use crate::commands::arguments::Restore;
 use crate::commands::backup::tally_of;
 use crate::output::{self, Failure};
@@ -43,7 +42,7 @@ pub(super) struct Target {
     pub(super) name: CollectionName,
     /// The name in the backup.
     pub(super) source: String,
-    pub(super) description: CollectionDefinition,
+    pub(super) description: Settings,
     /// Whether the user chose the number of partitions.
     has_chosen_partitions: bool,
     /// The id of the restore in the collection's record.
@@ -53,7 +52,7 @@ pub(super) struct Target {
 impl Target {
     /// Returns the collections that the arguments select from a backup.
     pub(super) fn select(header: &Header, arguments: &Restore) -> Result<Vec<Target>, Failure> {
-        let names: Vec<&str> = header.collections.iter().map(|collection| &*collection.spec.name).collect();
+        let names: Vec<&str> = header.collections.iter().map(|collection| &*collection.name).collect();
         if let Some(unknown) = arguments.only.iter().find(|name| !names.contains(&name.as_str())) {
             return Err(Failure::Refused(format!(
                 "the backup has no collection {unknown}; it has: {}",
@@ -63,24 +62,25 @@ impl Target {
         let is_selected =
             |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only.as_str() == name);
         let selected: Vec<_> =
-            header.collections.iter().filter(|collection| is_selected(&collection.spec.name)).collect();
+            header.collections.iter().filter(|collection| is_selected(&collection.name)).collect();
         if arguments.name.is_some() && selected.len() != 1 {
             return Err(Failure::Usage(format!(
                 "--as requires one collection; use --only with one of: {}",
                 names.join(", ")
             )));
         }
-        let target = |original: &CollectionDefinition| {
-            let (source, mut description) = (original.spec.name.clone(), original.clone());
+        let target = |original: &Settings| {
+            let source = original.name.clone();
+            let mut description = original.clone();
             if let Some(name) = arguments.name.as_ref().filter(|name| name.as_str() != source) {
                 // The original collection may still capture the same keys.
-                if !original.capture.is_empty() {
+                if description.others.remove("capture").is_some() {
                     output::say(&format!("collection {name} does not get the captures of {source}"));
                 }
-                (description.spec.name, description.capture) = (name.to_string(), Vec::new());
+                description.name = name.to_string();
             }
-            description.spec.partitions = arguments.partitions.unwrap_or(description.spec.partitions);
-            let name = description.spec.validate().map_err(|error| Failure::Usage(error.to_string()))?;
+            description.partitions = arguments.partitions.unwrap_or(description.partitions);
+            let name = description.validate().map_err(Failure::Usage)?;
             let (id, has_chosen_partitions) =
                 (format!("{}-{source}", header.id), arguments.partitions.is_some());
             Ok(Target { name, source, description, has_chosen_partitions, id })
@@ -94,7 +94,7 @@ impl Target {
             Err(error) if error.code() == Some(Code::NoCollection) => return Ok(State::Absent),
             existing => existing?,
         };
-        let (spec, restore) = (&mut self.description.spec, &existing["restore"]);
+        let (spec, restore) = (&mut self.description, &existing["restore"]);
         let wanted_partitions = spec.partitions;
         spec.partitions =
             existing["partitions"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(1);
@@ -103,14 +103,15 @@ impl Target {
         if is_ours && !is_closed && (has_objects || tally_of(&backup.sections, &self.source).keys == 0) {
             return Ok(State::Complete);
         }
-        let spec = &self.description.spec;
-        if existing["replication"] != json!(spec.replication) {
+        let spec = &self.description;
+        if existing["replication"] != spec.replication {
             return Err(self.exists("with another kind of replication"));
         }
-        let partition_by = self.description.partition_by;
-        if !partition_by.is_default() && existing["partition_by"].is_null() {
+        if let Some(partition_by) = spec.others.get("partition_by")
+            && existing["partition_by"].is_null()
+        {
             output::say(&format!(
-                "collection {} exists, and does not get partition_by \"{partition_by}\"",
+                "collection {} exists, and does not get partition_by {partition_by}",
                 self.name
             ));
         }
@@ -134,10 +135,9 @@ impl Target {
     /// Closes the collection to clients, and creates it if necessary.
     pub(super) async fn close(&self, client: &GridClient, state: State) -> Result<(), Failure> {
         if state != State::Closed {
-            let mut description = self.description.clone();
             // Limits apply to clients, from `open` on. Older nodes would apply them to the restore too.
-            description.spec.limits = Default::default();
-            let mut closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
+            let description = self.description.without(&["limits"]);
+            let mut closed = self.administer(client, "restore", Some(&self.id), description).await;
             if let Err(ClientError::Refused(refused)) = &closed
                 && let Some(Cause::TooFewNodes { .. }) = refused.cause()
             {
@@ -145,8 +145,8 @@ impl Target {
                     "the cluster has fewer nodes than {} had replicas; using the default",
                     self.name
                 ));
-                description.spec.replicas = None;
-                closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
+                let description = self.description.without(&["limits", "replicas"]);
+                closed = self.administer(client, "restore", Some(&self.id), description).await;
             }
             closed?;
         }
@@ -162,7 +162,10 @@ impl Target {
     /// Lifts the write rate of an existing collection if it is that of the backup, which `open` applies again. Any other
     /// rate was chosen for this cluster, and paces the restore.
     async fn lift_write_rate(&self, client: &GridClient) -> Result<(), Failure> {
-        let Some(rate) = self.description.spec.limits.writes_per_second else { return Ok(()) };
+        let limits = self.description.others.get("limits");
+        let Some(rate) = limits.and_then(|limits| limits["writes_per_second"].as_u64()) else {
+            return Ok(());
+        };
         if client.admin(&self.path(), None, &[], None).await?["limits"]["writes_per_second"] == rate {
             self.administer(client, "update", None, json!({"limits": {}})).await?;
         }
@@ -171,13 +174,8 @@ impl Target {
 
     /// Applies the description, and opens the collection to clients.
     pub(super) async fn open(&self, client: &GridClient) -> Result<(), Failure> {
-        let mut update = json!(self.description);
-        if let Some(fields) = update.as_object_mut() {
-            // A collection that existed keeps these.
-            fields.remove("replicas");
-            fields.remove("storage");
-            fields.remove("partition_by");
-        }
+        // A collection that existed keeps these.
+        let update = self.description.without(&["replicas", "storage", "partition_by"]);
         self.administer(client, "restored", Some(&self.id), update).await?;
         self.await_partitions(client, false).await
     }
@@ -196,7 +194,7 @@ impl Target {
     /// Waits until every partition is closed, or open. The nodes learn of the change shortly after the reply.
     async fn await_partitions(&self, client: &GridClient, is_closed: bool) -> Result<(), Failure> {
         let (started, options) = (Instant::now(), client.options());
-        for partition in (0..self.description.spec.partitions).map(Partition) {
+        for partition in (0..self.description.partitions).map(Partition) {
             let key = options
                 .keys
                 .matching(Plane::Data, &self.name, partition, "*")
@@ -228,7 +226,7 @@ impl Target {
     }
 
     async fn has_objects(&self, client: &GridClient, options: CopyOptions) -> Result<bool, Failure> {
-        for partition in (0..self.description.spec.partitions).map(Partition) {
+        for partition in (0..self.description.partitions).map(Partition) {
             let tally = Reader::new(client, &self.name, partition, "**", options).next_tally().await?;
             if tally.is_some_and(|tally| tally.keys > 0) {
                 return Ok(true);
