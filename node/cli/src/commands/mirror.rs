@@ -1,55 +1,51 @@
-//! `odgm mirror`: keeps a collection of another cluster equal to one of this cluster.
-//!
-//! The command is a series of attempts. Each connects to both clusters, takes the lock on the target, and
-//! continues from the position that the target cluster stores. Nothing else is carried over, so an outage of
-//! either side is handled like a restart of the command.
+//! `odgm mirror`.
 
-mod attempt;
-mod check;
-mod compare;
-mod continuity;
-mod creation;
-mod driver;
-mod end;
-mod partition;
-mod pools;
-mod prepare;
-mod problem;
-mod record;
-mod repair;
+mod attempts;
+mod conflicts;
 mod report;
-mod status;
-mod subset;
 pub(super) mod sync;
 
 use std::time::Instant;
 
+use odgm_node_mirror::driver::{Driver, with_sessions};
+use odgm_node_mirror::mirror::{self, Compared, Named, Options, Plan};
+use odgm_node_mirror::problem::Side;
 use odgm_shard_client::GridClient;
 use serde_json::json;
 
-use self::driver::{Driver, with_sessions};
-use self::prepare::{Plan, prepare};
-use self::problem::{Problem, Side};
+use self::attempts::connect;
 use super::arguments::{Common, Mirror};
 use super::progress::{self, Stream, counted};
-use crate::output::Failure;
+use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: Mirror) -> Result<(), Failure> {
-    let (started, target) = (Instant::now(), target_of(common, &arguments)?);
-    let (source, target) = ((common, Side::Source), (&target, Side::Target));
+    let started = Instant::now();
+    let target = target_of(common, &arguments)?;
+    let open = async || tokio::join!(connect(common, Side::Source), connect(&target, Side::Target));
+    let options = Options {
+        collection: arguments.collection.clone(),
+        target: arguments.target_name().clone(),
+        positions: arguments.positions.clone(),
+        objects: arguments.objects.clone(),
+        keep_deleted: arguments.keep_deleted,
+        overwrite: arguments.overwrite,
+        standby: arguments.standby,
+    };
     if arguments.check {
-        let compare =
-            async |source: &GridClient, target: &GridClient| check::compare(source, target, &arguments).await;
-        let compared =
-            Box::pin(with_sessions(source, target, compare)).await.map_err(|problem| *problem.failure)?;
-        return compared.report(common.output, started, &arguments);
+        let compare = async |source: &GridClient, target: &GridClient| {
+            Box::pin(mirror::compare(source, target, &options)).await
+        };
+        let compared = with_sessions(open().await, compare).await.map_err(|problem| *problem.error)?;
+        return print_compared(&compared, common.output, started, &arguments);
     }
     let Mirror { once, interval, lock_ttl, .. } = arguments;
     let driver = Driver { once, interval, lock_ttl, ..Driver::default() };
-    let plan = Plan::new(common, &arguments, &driver);
-    let attempt = async |source: &GridClient, target: &GridClient| mirror(source, target, &plan).await;
-    driver.run_command(common.output, async || with_sessions(source, target, &attempt).await).await?;
-    let (summary, source, name) = (driver.status.summary(), &arguments.collection, arguments.target_name());
+    let plan = Plan::new(&format!("{} under {}", common.connect.join(","), common.root), &options, &driver);
+    let attempt =
+        async |source: &GridClient, target: &GridClient| mirror::attempt(source, target, &plan).await;
+    attempts::run(&driver, common.output, async || with_sessions(open().await, &attempt).await).await?;
+    let summary = driver.status.summary();
+    let Options { collection: source, target: name, .. } = &options;
     let verb = if summary.lag_ms.is_some() { "mirrored" } else { "did not finish copying" };
     let text = format!(
         "{verb} {source} to {name} in {}: {} and {}",
@@ -76,9 +72,24 @@ fn target_of(common: &Common, arguments: &Mirror) -> Result<Common, Failure> {
     Ok(Common::of_context(context, common.timeout))
 }
 
-async fn mirror(source: &GridClient, target: &GridClient, plan: &Plan<'_>) -> Result<(), Problem> {
-    match Box::pin(prepare(source, target, plan)).await? {
-        Some((prepared, lock)) => Box::pin(attempt::run(&prepared, lock, plan)).await,
-        None => Ok(()),
+/// Prints the result, and fails if the collections differ.
+fn print_compared(
+    compared: &Compared,
+    format: Format,
+    started: Instant,
+    arguments: &Mirror,
+) -> Result<(), Failure> {
+    for Named { key, difference } in compared.keys.iter().filter(|_| format == Format::Text) {
+        output::line(format!("{difference:9} {key}"))?;
     }
+    let Compared { equal, different, missing, extra, .. } = *compared;
+    let text = format!(
+        "compared {} with {} in {}: {} equal, {different} different, {missing} missing there and {extra} extra",
+        arguments.collection,
+        arguments.target_name(),
+        arguments.to,
+        counted(equal, "key")
+    );
+    progress::summary(format, Stream::Stdout, started, &text, json!(compared))?;
+    if compared.keys.is_empty() { Ok(()) } else { Err(Failure::Refused("the collections differ".to_owned())) }
 }

@@ -188,10 +188,7 @@ impl Connected {
 
     /// Closes the session, without waiting long.
     pub(super) async fn close(self) {
-        let session = self.client.session().clone();
-        let closing = tokio::task::spawn_blocking(move || session.close());
-        // The process is about to exit, which closes anything that remains.
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(1), closing).await;
+        odgm_node_mirror::driver::close(self.client).await;
     }
 }
 

@@ -7,7 +7,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
-use futures_util::future::maybe_done;
 use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess, Size};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
@@ -20,9 +19,6 @@ use self::temporary::Temporary;
 use super::arguments::{Layers, Start};
 use super::configuration;
 use crate::output::{self, Failure, Format};
-
-/// Time for the syncs to release their locks.
-const SYNC_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Runs a node until it is told to stop, or fails.
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
@@ -173,9 +169,6 @@ async fn serve(
             }
         }
     };
-    let stop_syncs = CancellationToken::new();
-    let mut syncs =
-        Box::pin(maybe_done(super::mirror::sync::run_configured(node, first.clone(), &stop_syncs)));
     let is_file = layers.config.as_ref().is_some_and(|file| file.is_file());
     let access = node.reload_access(Arc::new(move || match &layers.config {
         // A pipe can be read only once.
@@ -185,10 +178,10 @@ async fn serve(
         }
     }));
     let running = async {
-        tokio::join!(ready, access, &mut syncs);
+        tokio::join!(ready, access);
         std::future::pending::<()>().await;
     };
-    let code = tokio::select! {
+    tokio::select! {
         () = terminate.next() => output::DONE,
         failure = node.failed() => {
             let code = if matches!(failure, node::Failure::Storage(_)) { output::STORAGE } else { output::REFUSED };
@@ -196,9 +189,5 @@ async fn serve(
             code
         }
         () = running => output::DONE,
-    };
-    stop_syncs.cancel();
-    // A lock that is not released in time expires.
-    let _ = tokio::time::timeout(SYNC_GRACE, syncs).await;
-    code
+    }
 }

@@ -2,39 +2,15 @@
 
 use std::path::PathBuf;
 
-use odgm_shard_protocol::object::{CollectionName, ObjectId};
+pub use odgm_node_mirror::id_prefix;
+pub use odgm_node_mirror::stored::SYNC_STATE;
+pub use odgm_node_mirror::sync::SyncSide;
+use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::Keys;
 use odgm_shard_protocol::quantity::Period;
 use odgm_shard_server::cluster::{CollectionSpec, Replication};
 use odgm_transport::endpoint;
 use serde::{Deserialize, Serialize};
-
-/// The local collection that stores the agreed values and the conflicts of all syncs.
-pub const SYNC_STATE: &str = "odgm-sync";
-/// Leaves space in an id for the name of a collection and a suffix.
-const MAX_PREFIX_BYTES: usize = 128;
-
-/// One of the two clusters of a sync.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub enum SyncSide {
-    /// This cluster.
-    Local,
-    /// The other cluster.
-    #[default]
-    Site,
-}
-
-impl SyncSide {
-    /// Both sides, in the order of their values as `usize`.
-    pub const BOTH: [SyncSide; 2] = [SyncSide::Local, SyncSide::Site];
-
-    /// Returns the opposite side.
-    #[must_use]
-    pub fn other(self) -> Self {
-        Self::BOTH[1 - self as usize]
-    }
-}
 
 /// Objects that the node keeps equal with another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +69,7 @@ impl SyncOptions {
     }
 
     /// Returns the invalid keys with their problems, given the syncs that precede this one.
-    pub(super) fn problems(
+    pub(crate) fn problems(
         &self,
         earlier: &[SyncOptions],
         collections: &[CollectionSpec],
@@ -135,17 +111,4 @@ impl SyncOptions {
         ];
         problems.into_iter().filter_map(|(key, problem)| Some((key, problem?)))
     }
-}
-
-/// Parses the prefix that selects the objects of a sync or a mirror.
-///
-/// # Errors
-/// States the violated rule.
-pub fn id_prefix(text: &str) -> Result<String, String> {
-    if !(1..=MAX_PREFIX_BYTES).contains(&text.len()) {
-        return Err(format!("must be a prefix of ids with 1 to {MAX_PREFIX_BYTES} bytes"));
-    }
-    ObjectId::parse(text)
-        .map(|id| id.to_string())
-        .map_err(|error| format!("a prefix of ids {}", error.reason))
 }

@@ -1,16 +1,13 @@
 //! The state of the mirrors into this cluster and of the syncs that run on it. The commands store it as objects, which
 //! any client with the permission may have changed.
 
+pub use odgm_node_mirror::stored::{MIRROR_STATE, STATUS_SUFFIX, Source, StoredStatus};
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::state::{ObjectView, Selection};
 use serde::{Deserialize, Serialize};
 
 use crate::config::SYNC_STATE;
 
-/// The default collection for the records of mirrors.
-pub const MIRROR_STATE: &str = "odgm-mirrors";
-/// Follows the id of a sync in the id of its [`StoredStatus`].
-pub const STATUS_SUFFIX: &str = ".status";
 /// A running command stores its status every minute.
 const SILENCE_MS: u64 = 90_000;
 /// The bytes of records that may be parsed for each object of the limit.
@@ -38,26 +35,6 @@ pub struct Mirror {
     pub changes_behind: u64,
     /// The time since that report.
     pub age_ms: u64,
-}
-
-/// The status of a sync command. The record of a mirror has these fields too.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct StoredStatus {
-    /// When it was stored.
-    pub updated_unix_ms: u64,
-    /// The lag at that time.
-    pub lag_ms: Option<u64>,
-    /// The number of changes that remained.
-    pub changes_behind: u64,
-    /// The other cluster.
-    pub source: Source,
-}
-
-/// The other cluster of a mirror or a sync.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Source {
-    /// A description for operators.
-    pub address: String,
 }
 
 /// Returns the mirrors or syncs among the first `limit` objects of a partition. Blocks on disk I/O.

@@ -9,7 +9,7 @@ use std::process::Command;
 use self::uses::{home, uses};
 
 /// The source folders of the product's crates.
-const PRODUCT: [&str; 10] = [
+const PRODUCT: [&str; 11] = [
     "storage/base/src",
     "storage/src",
     "transport/src",
@@ -17,6 +17,7 @@ const PRODUCT: [&str; 10] = [
     "shard/client/src",
     "shard/server/src",
     "shard/sim/src",
+    "node/mirror/src",
     "node/daemon/src",
     "node/bench/src",
     "node/cli/src",
@@ -117,6 +118,7 @@ fn dependencies_go_down_only() {
         ("odgm-shard-protocol", vec!["odgm-shard-client", "odgm-shard-server", "odgm-node"]),
         ("odgm-shard-client", vec!["odgm-shard-server", "odgm-node"]),
         ("odgm-shard-server", vec!["odgm-shard-client", "odgm-node"]),
+        ("odgm-node-mirror", vec!["odgm-node", "odgm-bench"]),
         ("odgm-node-daemon", vec!["odgm-node-cli", "odgm-bench"]),
     ];
     for (package, prefixes) in forbidden {

@@ -41,7 +41,7 @@ pub struct Mirror {
     #[arg(long, conflicts_with_all = ["overwrite", "standby"])]
     pub check: bool,
     /// The collection of the target cluster that stores the positions and locks of mirrors.
-    #[arg(long, default_value = odgm_node_daemon::health::mirrors::MIRROR_STATE, value_parser = collection, value_name = "COLLECTION")]
+    #[arg(long, default_value = odgm_node_mirror::stored::MIRROR_STATE, value_parser = collection, value_name = "COLLECTION")]
     pub positions: CollectionName,
     /// How long the lock on the target outlives this program if it is killed or disconnected.
     #[arg(long, default_value = "20s", value_parser = lock_ttl, value_name = "DURATION")]

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use odgm_node_mirror::status::{State, Status, Summary};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::status::{State, Status, Summary};
 use crate::commands::progress::{self, Unit, counted};
 use crate::output::{self, Format};
 

@@ -9,12 +9,13 @@ use serde_json::Value;
 use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 15] = [
+const SOURCES: [&str; 16] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
     "node/daemon/src/config/sync.rs",
     "node/daemon/src/config/access.rs",
+    "node/mirror/src/sync/side.rs",
     "shard/server/src/cluster/capture/spec.rs",
     "shard/server/src/cluster/collection.rs",
     "shard/server/src/cluster/description.rs",

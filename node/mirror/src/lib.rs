@@ -1,0 +1,18 @@
+//! Mirrors and syncs between two clusters, as the command line and the node run them. Not part of the stable interface.
+//!
+//! Both are a series of attempts, which a [`driver::Driver`] repeats. The caller opens the sessions for each attempt,
+//! and shows the [`status`]. An attempt takes a lock and continues from a stored position, so an outage of either
+//! cluster is handled like a restart.
+
+pub mod mirror;
+pub mod sync;
+
+mod creation;
+pub mod driver;
+mod end;
+pub mod problem;
+pub mod status;
+pub mod stored;
+mod subset;
+
+pub use self::subset::id_prefix;

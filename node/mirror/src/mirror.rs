@@ -1,0 +1,17 @@
+//! Keeps a collection of another cluster equal to one of this cluster. All state is in the target cluster.
+
+mod attempt;
+mod check;
+mod compare;
+mod continuity;
+mod options;
+mod partition;
+mod pools;
+mod prepare;
+mod record;
+mod repair;
+
+pub use self::attempt::attempt;
+pub use self::check::{Compared, Named, compare};
+pub use self::options::Options;
+pub use self::prepare::Plan;

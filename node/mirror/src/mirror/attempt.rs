@@ -1,0 +1,101 @@
+//! Mirrors all partitions while the lock is held, and stores their positions regularly.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use futures_util::stream::FuturesUnordered;
+use odgm_shard_client::{GridClient, Lock};
+use odgm_shard_protocol::object::Partition;
+use tokio::sync::watch;
+
+use super::partition::{Checks, Track};
+use super::pools::Pools;
+use super::prepare::{Plan, Prepared, prepare};
+use crate::driver::release;
+use crate::problem::{Problem, Retry, Side};
+
+/// Interval at which each partition is checked for missed changes: while the source changes, and at most.
+const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// With many partitions, these intervals grow in proportion.
+const CHECKED_PARTITIONS: u32 = 200;
+/// Number of checks after which an idle mirror stores its lag.
+const CHECKS_PER_REFRESH: u32 = 6;
+/// Interval at which changed positions are stored.
+const CHECKPOINT: Duration = Duration::from_secs(2);
+/// Timeout for storing the positions when an attempt is cut short.
+const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
+
+/// Mirrors until the driver is stopped or, with `once`, until the target has caught up.
+///
+/// # Errors
+/// Returns what ended the attempt before that.
+pub async fn attempt(source: &GridClient, target: &GridClient, plan: &Plan<'_>) -> Result<(), Problem> {
+    match Box::pin(prepare(source, target, plan)).await? {
+        Some((prepared, lock)) => Box::pin(run(&prepared, lock, plan)).await,
+        None => Ok(()),
+    }
+}
+
+async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Problem> {
+    let (pools, Prepared { source, store, .. }) = (Pools::new(), prepared);
+    let [busy, idle] = [CHECKS.0, plan.driver.interval.clamp(CHECKS.0, CHECKS.1)]
+        .map(|interval| interval.max(interval * source.partitions() / CHECKED_PARTITIONS));
+    let checks = watch::Sender::new(Checks { interval: idle, interruptions: 0 });
+    let interrupted = checks.clone();
+    let _nodes = source.watch_nodes(move || interrupted.send_modify(|checks| checks.interruptions += 1))?;
+    let track =
+        |partition| Track::new(Partition(partition), prepared, plan, &pools, checks.subscribe()).run();
+    let tracks: FuturesUnordered<_> = (0..source.partitions()).map(track).collect();
+    let (caught_up, finished) = tokio::sync::oneshot::channel();
+    let mirror = async {
+        tracks.try_collect::<()>().await?;
+        // The receiver lives as long as this future.
+        let _ = caught_up.send(());
+        Ok::<_, Problem>(())
+    };
+    let checkpoints = async {
+        let mut finished = finished;
+        while tokio::time::timeout(CHECKPOINT, &mut finished).await.is_err() {
+            if store.is_outdated(plan.status, idle * CHECKS_PER_REFRESH).await {
+                checkpoint(prepared, plan).await?;
+            }
+        }
+        checkpoint(prepared, plan).await
+    };
+    let ended = tokio::select! {
+        // After a pause of this process, nothing may be written before the lock is checked.
+        biased;
+        () = lock.lost() => return Err(Side::Target.problem(Retry::Always, "the lock was lost")),
+        () = plan.driver.stop.cancelled() => Ok(()),
+        never = pace_checks(&checks, plan, [busy, idle]) => match never {},
+        ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
+    };
+    if ended.is_err() || plan.driver.stop.is_cancelled() {
+        // If this fails, the next attempt repeats the changes since the last checkpoint.
+        let _ = tokio::time::timeout(LAST_CHECKPOINT, store.store(plan.status, source)).await;
+    }
+    release(lock).await;
+    ended
+}
+
+async fn checkpoint(
+    Prepared { source, target, store, .. }: &Prepared,
+    plan: &Plan<'_>,
+) -> Result<(), Problem> {
+    tokio::try_join!(source.check_identity(), target.check_identity())?;
+    store.store(plan.status, source).await
+}
+
+/// Checks often while any partition changes, because the oldest check of all partitions bounds the lag.
+async fn pace_checks(
+    checks: &watch::Sender<Checks>,
+    plan: &Plan<'_>,
+    [busy, idle]: [Duration; 2],
+) -> Infallible {
+    loop {
+        let written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()).await;
+        let interval = if written.is_ok() { busy } else { idle };
+        checks.send_if_modified(|present| std::mem::replace(&mut present.interval, interval) != interval);
+    }
+}

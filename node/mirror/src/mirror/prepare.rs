@@ -1,0 +1,214 @@
+//! The start of an attempt: checks that the target may be overwritten, creates what is missing, takes the lock,
+//! and decides whether the stored positions still apply.
+
+use odgm_shard_client::copy::Takeover;
+use odgm_shard_client::{GridClient, Identity, Lock};
+use odgm_shard_protocol::model::CollectionRole;
+
+use super::continuity::{self, Break};
+use super::options::Options;
+use super::record::{Origin, Record, Slot, Store};
+use crate::creation::{create, description_of, exists, failed_to, for_records};
+use crate::driver::{Driver, host, release};
+use crate::end::End;
+use crate::problem::{At, Problem, Retry, Side};
+use crate::status::{Status, now_unix_ms};
+use crate::subset::Subset;
+
+/// What all attempts share.
+#[derive(Debug)]
+pub struct Plan<'a> {
+    pub(super) options: &'a Options,
+    pub(super) status: &'a Status,
+    pub(super) driver: &'a Driver,
+    pub(super) subset: Subset,
+    /// See [`Origin::address`].
+    address: String,
+}
+
+/// An attempt that may write.
+pub(super) struct Prepared {
+    pub(super) source: End,
+    pub(super) target: End,
+    pub(super) store: Store,
+    pub(super) was_target_empty: bool,
+}
+
+/// Both collections and the record, as found.
+struct Inspected {
+    source: End,
+    target: End,
+    is_target_empty: bool,
+    slot: Slot,
+    /// The record of an earlier mirror of the same source.
+    earlier: Option<Record>,
+}
+
+impl<'a> Plan<'a> {
+    /// `source` describes the source cluster to operators.
+    pub fn new(source: &str, options: &'a Options, driver: &'a Driver) -> Self {
+        let address = format!("{source} from {}", host());
+        let subset = Subset::new(&options.target, options.objects.as_deref());
+        Plan { options, status: &driver.status, driver, subset, address }
+    }
+
+    /// `--overwrite` concerns only what the target holds at the start of the command.
+    fn overwrites(&self) -> bool {
+        self.options.overwrite && !self.status.has_started()
+    }
+}
+
+/// Returns `None` if the command is stopped while it waits for the lock.
+pub(super) async fn prepare(
+    source: &GridClient,
+    target: &GridClient,
+    plan: &Plan<'_>,
+) -> Result<Option<(Prepared, Lock)>, Problem> {
+    // A mistake is reported without waiting for the lock. Anything may change during the wait.
+    inspect(source, target, plan).await?;
+    let lock = plan.driver.lock((target, Side::Target), &plan.options.positions, &plan.subset.id()).await?;
+    let Some(lock) = lock else { return Ok(None) };
+    let claimed = async { claim(inspect(source, target, plan).await?, &lock, plan).await };
+    match claimed.await {
+        Ok(prepared) => Ok(Some((prepared, lock))),
+        Err(problem) => {
+            release(lock).await;
+            Err(problem)
+        }
+    }
+}
+
+async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> Result<Inspected, Problem> {
+    let Options { collection, positions, target: name, .. } = plan.options;
+    let refuse = |message: String| Err(Side::Target.problem(Retry::Never, &message));
+    let mut source = End::find(Side::Source, source, collection, &plan.subset).await?;
+    let there = (client, Side::Target);
+    // A target that is deleted later is not created again, because its owner may be about to do so.
+    if !plan.status.has_started() && !exists(there, name).await? {
+        create(there, name, &description_of(&source).await?, plan.status).await?;
+    }
+    let target = End::find(Side::Target, client, name, &plan.subset).await?;
+    if plan.options.keep_deleted {
+        source.keep_deleted_in(&target).await?;
+    }
+    target.check_is_not(&source)?;
+    if target.identity.role == CollectionRole::Promoted {
+        return refuse(format!(
+            "collection {name} was promoted, and accepts no mirror. To make it a standby again, run \
+             `odgm collection demote {name}` in its cluster"
+        ));
+    }
+    if target.identity.volatile {
+        return refuse(format!(
+            "collection {name} is kept only in memory, so a restart could empty it without the mirror noticing. \
+             Use a target on disk, or one with replication raft"
+        ));
+    }
+    // The record is read second, because another mirror stores its record before its first key.
+    let is_target_empty = target.is_empty().await?;
+    if !exists(there, positions).await? {
+        if !is_target_empty && !plan.overwrites() {
+            return Err(Break::NotAMirror.into());
+        }
+        create(there, positions, &for_records(), plan.status).await?;
+    }
+    plan.subset.check_overlap(there, positions).await?;
+    let (slot, stored) = Slot::read(client, positions, plan.subset.key("")).await?;
+    let record = match stored.filter(|_| !plan.overwrites()).transpose() {
+        Ok(record) => record,
+        Err(error) => {
+            return refuse(format!(
+                "{positions}/{name} is not the position of a mirror ({error}); use --positions or --overwrite"
+            ));
+        }
+    };
+    if let Some(lineage) = record.as_ref().and_then(|record| record.source.lineage.as_deref()) {
+        source.identity.diverged =
+            source.client.identity(collection, Some(lineage)).await.at(Side::Source)?.diverged;
+    }
+    let earlier = match continuity::check(record.as_ref(), &source.identity, &target.identity) {
+        Ok(()) => record,
+        // After a promotion, clients may have emptied the target on purpose.
+        Err(cause) if plan.overwrites() || (is_target_empty && cause != Break::TargetPromoted) => None,
+        Err(cause) => return Err(cause.into()),
+    };
+    if !plan.options.keep_deleted && earlier.as_ref().is_some_and(|record| record.keeps_deleted) {
+        return refuse(
+            "the last mirror kept deleted objects. Add --keep-deleted, or delete them with --overwrite"
+                .to_owned(),
+        );
+    }
+    // The keys that were mirrored without --keep-deleted have to lose their deadlines.
+    let earlier = earlier.filter(|record| record.keeps_deleted == plan.options.keep_deleted);
+    Ok(Inspected { source, target, is_target_empty, slot, earlier })
+}
+
+/// Locks other writers out of the target.
+async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<'_>) -> Result<(), Problem> {
+    let name = &plan.options.target;
+    if plan.options.standby && target.identity.role == CollectionRole::Open {
+        let demoted = target.client.admin(&format!("collections/{name}"), Some("demote"), &[], None).await;
+        demoted
+            .map_err(|error| failed_to(Side::Target, &format!("make collection {name} a standby"), error))?;
+        plan.status.note(format!("collection {name} is now a standby in the target cluster"));
+    }
+    target.fence =
+        target.take_over(lock, if overwrites { Takeover::Overwrite } else { Takeover::Keep }).await?;
+    if target.fence.is_none() {
+        let note =
+            "the target cluster is not upgraded, so the mirror may replace what other clients write there";
+        plan.status.note(note.to_owned());
+    }
+    Ok(())
+}
+
+/// Stores the record of this mirror, with the earlier positions if they still apply.
+async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
+    let Inspected { source, mut target, is_target_empty, slot, earlier } = inspected;
+    let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
+    // A fence belongs to a whole partition.
+    if plan.subset.is_whole() {
+        take_over(&mut target, lock, overwrites, plan).await?;
+    }
+    let owns_target = overwrites && (plan.options.standby || target.identity.role == CollectionRole::Standby);
+    let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);
+    let earlier = earlier.filter(|record| {
+        let applies = record.source.incarnation == origin.incarnation && record.positions.len() == partitions;
+        if !applies {
+            plan.status.note("the source collection was repartitioned; comparing all keys".to_owned());
+        }
+        applies
+    });
+    let synced_unix_ms =
+        earlier.as_ref().and_then(|record| record.updated_unix_ms.checked_sub(record.lag_ms?));
+    let (changes_behind, positions) = earlier
+        .map_or_else(|| (0, vec![None; partitions]), |record| (record.changes_behind, record.positions));
+    let updated_unix_ms = now_unix_ms();
+    let record = Record {
+        source: origin,
+        target_incarnation: target.identity.meta.incarnation.clone(),
+        target_origin: target.identity.origin.clone(),
+        target_promotions: target.identity.promotions,
+        owns_target,
+        keeps_deleted: plan.options.keep_deleted,
+        updated_unix_ms,
+        lag_ms: synced_unix_ms.map(|synced| updated_unix_ms.saturating_sub(synced)),
+        changes_behind,
+        positions: positions.clone(),
+    };
+    let store = Store::claim(slot, record).await?;
+    plan.status.start(&positions, synced_unix_ms);
+    Ok(Prepared { source, target, store, was_target_empty: is_target_empty })
+}
+
+fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
+    let Identity { meta, cluster, origin, lineage, .. } = source.identity.clone();
+    Origin {
+        collection: meta.collection,
+        incarnation: meta.incarnation,
+        cluster,
+        origin,
+        lineage,
+        address: plan.address.clone(),
+    }
+}

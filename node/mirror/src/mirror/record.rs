@@ -1,0 +1,125 @@
+//! The record of a mirror in the target cluster: its source, its positions and its lag. It is a JSON object in
+//! the collection of positions, named after the target collection.
+
+use std::time::{Duration, Instant};
+
+use odgm_shard_client::{Consistency, GridClient, Put, PutCondition};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::end::End;
+use crate::problem::{At, Problem, Side};
+use crate::status::{Position, Status, now_unix_ms};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) source: Origin,
+    pub(super) target_incarnation: String,
+    pub(super) target_origin: Option<String>,
+    #[serde(default)]
+    pub(super) target_promotions: u64,
+    /// Whether the target has been a standby since a run with `--overwrite`. Each takeover then repeats that
+    /// permission, which the other replicas of an `mst` or `eventual` target have not seen.
+    #[serde(default)]
+    pub(super) owns_target: bool,
+    #[serde(default)]
+    pub(super) keeps_deleted: bool,
+    pub(super) updated_unix_ms: u64,
+    /// The lag at the time of the update.
+    pub(super) lag_ms: Option<u64>,
+    pub(super) changes_behind: u64,
+    /// By partition of the source; `None` for a partition that must be copied.
+    pub(super) positions: Vec<Option<Position>>,
+}
+
+/// Identifies a source collection.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) collection: String,
+    pub(super) incarnation: String,
+    /// These three are `None` if the mirror or the source is older than version 0.3.
+    pub(super) cluster: Option<String>,
+    pub(super) origin: Option<String>,
+    pub(super) lineage: Option<String>,
+    /// The endpoints and the root of the cluster, and the host that the mirror runs on. Used only in messages.
+    pub(super) address: String,
+}
+
+/// The key of a record, and the revision at which it was last read or written.
+#[derive(Debug)]
+pub(super) struct Slot {
+    client: GridClient,
+    collection: CollectionName,
+    key: ObjectKey,
+    revision: u64,
+}
+
+impl Slot {
+    /// Returns the slot with its content, which is an error if it is not a record.
+    pub(super) async fn read(
+        client: &GridClient,
+        collection: &CollectionName,
+        key: ObjectKey,
+    ) -> Result<(Slot, Option<serde_json::Result<Record>>), Problem> {
+        let found = client.find(collection, &key, Consistency::Strongest).await.at(Side::Target)?;
+        let revision = found.as_ref().map_or(0, |found| found.revision);
+        let slot = Slot { client: client.clone(), collection: collection.clone(), key, revision };
+        Ok((slot, found.map(|found| serde_json::from_slice(&found.value))))
+    }
+
+    /// Fails with `CONFLICT` if another mirror has written since. Every mirror writes when it gets the lock, so
+    /// a former holder cannot store a position.
+    async fn write(&mut self, record: &Record) -> Result<(), Problem> {
+        let put = Put {
+            encoding: "application/json".to_owned(),
+            condition: PutCondition::Revision(self.revision),
+            ..Put::value(json!(record).to_string())
+        };
+        self.revision =
+            self.client.put(&self.collection, &self.key, put, None).await.at(Side::Target)?.revision;
+        Ok(())
+    }
+}
+
+/// Stores the record of the mirror that holds the lock.
+#[derive(Debug)]
+pub(super) struct Store(tokio::sync::Mutex<Stored>);
+
+#[derive(Debug)]
+struct Stored {
+    slot: Slot,
+    record: Record,
+    at: Instant,
+}
+
+impl Store {
+    /// Writes the first record.
+    pub(super) async fn claim(mut slot: Slot, record: Record) -> Result<Self, Problem> {
+        slot.write(&record).await?;
+        Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now() })))
+    }
+
+    /// Returns whether a position has changed, or the stored lag is older than `max_age`.
+    pub(super) async fn is_outdated(&self, status: &Status, max_age: Duration) -> bool {
+        let stored = self.0.lock().await;
+        status.positions() != stored.record.positions || stored.at.elapsed() >= max_age
+    }
+
+    pub(super) async fn store(&self, status: &Status, source: &End) -> Result<(), Problem> {
+        let mut stored = self.0.lock().await;
+        stored.record.source.lineage = source.lineage();
+        let (summary, positions) = (status.summary(), status.positions());
+        let (lag_ms, changes_behind) = (summary.lag_ms, summary.changes_behind);
+        let record = Record {
+            updated_unix_ms: now_unix_ms(),
+            lag_ms,
+            changes_behind,
+            positions,
+            ..stored.record.clone()
+        };
+        stored.slot.write(&record).await?;
+        (stored.record, stored.at) = (record, Instant::now());
+        Ok(())
+    }
+}

@@ -1,0 +1,205 @@
+//! What the mirror has achieved so far. The partitions update it; the report and the stored record show it.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::SystemTime;
+
+use odgm_shard_client::Place;
+use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::object::Partition;
+use odgm_storage::unpoisoned::Unpoisoned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+/// Maximum number of messages that wait to be printed. Further ones are dropped.
+const MAX_NOTES: usize = 64;
+
+/// The position in a partition of the source. The target has acknowledged every change before it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The revision of the next change.
+    pub(crate) next: u64,
+    /// The incarnation that the revision belongs to, which is the replica's own unless the kind is `raft`.
+    pub(crate) incarnation: String,
+    /// Whether any entry was mirrored since the partition was copied.
+    pub(crate) has_entries: bool,
+    /// Whether any object's own value with a deadline was.
+    pub(crate) has_deadlines: bool,
+    /// The commit time of the change before `next`, if it is known. Another history has another time there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) time: Option<u64>,
+}
+
+impl Position {
+    pub(crate) fn place(&self, next: u64) -> Place {
+        Place { next, incarnation: Some(self.incarnation.clone()) }
+    }
+}
+
+/// The progress in one partition of the source.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Progress {
+    /// `None` until the partition is copied.
+    pub(crate) position: Option<Position>,
+    /// The target has every change from before this time.
+    pub(crate) synced_unix_ms: Option<u64>,
+    /// The number of changes after the position, as last seen.
+    pub(crate) behind: u64,
+    /// The number of keys that its copy has examined, and is expected to examine.
+    pub(crate) copied: u64,
+    pub(crate) to_copy: u64,
+    pub(crate) problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the manual describes these names of the JSON output")]
+pub enum State {
+    Connecting,
+    Copying,
+    Following,
+    Waiting,
+}
+
+/// The status of the whole mirror at one moment.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "the manual describes these names of the JSON output")]
+pub struct Summary {
+    pub state: State,
+    /// The target has every change that is older than this. `None` until all partitions are copied.
+    pub lag_ms: Option<u64>,
+    pub changes_behind: u64,
+    pub copied: u64,
+    pub to_copy: u64,
+    /// The totals of this process: writes to the target, and source keys that copies have examined.
+    pub puts: u64,
+    pub deletes: u64,
+    pub compared: u64,
+    /// Only a sync has conflicts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<u64>,
+    pub problem: Option<String>,
+}
+
+/// The progress of a mirror or a sync, across its attempts.
+#[derive(Debug, Default)]
+pub struct Status {
+    inner: Mutex<Inner>,
+    /// Notified by every write to the target.
+    pub(crate) written: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// Empty until an attempt has started mirroring.
+    partitions: Vec<Progress>,
+    problem: Option<String>,
+    puts: u64,
+    deletes: u64,
+    compared: u64,
+    conflicts: Option<u64>,
+    notes: Vec<String>,
+}
+
+impl Status {
+    /// Records that an attempt starts mirroring from these positions.
+    pub(crate) fn start(&self, positions: &[Option<Position>], synced_unix_ms: Option<u64>) {
+        let progress = |position: &Option<Position>| Progress {
+            position: position.clone(),
+            synced_unix_ms,
+            ..Progress::default()
+        };
+        let mut inner = self.lock();
+        (inner.partitions, inner.problem) = (positions.iter().map(progress).collect(), None);
+    }
+
+    pub(crate) fn has_started(&self) -> bool {
+        !self.lock().partitions.is_empty()
+    }
+
+    /// Records why nothing is mirrored until the next attempt starts.
+    pub fn wait_because(&self, problem: String) {
+        self.lock().problem = Some(problem);
+    }
+
+    /// Reads or changes the progress in one of the partitions given to [`Status::start`].
+    pub(crate) fn with<T>(&self, partition: Partition, access: impl FnOnce(&mut Progress) -> T) -> T {
+        access(&mut self.lock().partitions[partition.0 as usize])
+    }
+
+    /// Records that the copy of a partition has examined one more key.
+    pub(crate) fn count_compared(&self, partition: Partition) {
+        let mut inner = self.lock();
+        inner.compared += 1;
+        inner.partitions[partition.0 as usize].copied += 1;
+    }
+
+    pub(crate) fn count_writes(&self, writes: &[Write]) {
+        let deletes = writes.iter().filter(|write| write.value.is_none()).count();
+        let mut inner = self.lock();
+        inner.puts += (writes.len() - deletes) as u64;
+        inner.deletes += deletes as u64;
+        self.written.notify_one();
+    }
+
+    pub(crate) fn count_conflicts(&self, count: u64) {
+        *self.lock().conflicts.get_or_insert(0) += count;
+    }
+
+    /// Records that a partition is copied. The progress of the copies is cleared with the last of them.
+    pub(crate) fn finish_copy(&self, partition: Partition, position: Position) {
+        let partitions = &mut self.lock().partitions;
+        partitions[partition.0 as usize].position = Some(position);
+        if partitions.iter().all(|progress| progress.position.is_some()) {
+            partitions.iter_mut().for_each(|progress| (progress.copied, progress.to_copy) = (0, 0));
+        }
+    }
+
+    /// Queues a message for the user.
+    pub(crate) fn note(&self, message: String) {
+        let notes = &mut self.lock().notes;
+        notes.extend((notes.len() < MAX_NOTES).then_some(message));
+    }
+
+    /// Removes and returns the messages for the user.
+    pub fn take_notes(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().notes)
+    }
+
+    pub(crate) fn positions(&self) -> Vec<Option<Position>> {
+        self.lock().partitions.iter().map(|progress| progress.position.clone()).collect()
+    }
+
+    /// Returns the current status.
+    pub fn summary(&self) -> Summary {
+        let inner = self.lock();
+        let partitions = || inner.partitions.iter();
+        let problem = inner.problem.iter().chain(partitions().flat_map(|progress| &progress.problem)).next();
+        let state = match problem {
+            Some(_) => State::Waiting,
+            None if inner.partitions.is_empty() => State::Connecting,
+            None if partitions().any(|progress| progress.position.is_none()) => State::Copying,
+            None => State::Following,
+        };
+        let synced = partitions().map(|progress| progress.synced_unix_ms).min().flatten();
+        Summary {
+            state,
+            lag_ms: synced.map(|synced| now_unix_ms().saturating_sub(synced)),
+            changes_behind: partitions().map(|progress| progress.behind).sum(),
+            copied: partitions().map(|progress| progress.copied).sum(),
+            to_copy: partitions().map(|progress| progress.to_copy.max(progress.copied)).sum(),
+            puts: inner.puts,
+            deletes: inner.deletes,
+            compared: inner.compared,
+            conflicts: inner.conflicts,
+            problem: problem.cloned(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unpoisoned()
+    }
+}
+
+pub(crate) fn now_unix_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}

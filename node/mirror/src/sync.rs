@@ -1,0 +1,19 @@
+//! Keeps the objects with a prefix equal in this cluster and at a site, in both directions.
+//!
+//! All of its state is in the local cluster. To the site, it is a client that reads and makes conditional writes.
+
+mod attempt;
+mod changes;
+mod conflicts;
+mod deferred;
+mod merge;
+mod pair;
+mod plan;
+mod reconcile;
+mod rounds;
+mod side;
+mod state;
+mod stored_status;
+
+pub use self::attempt::Job;
+pub use self::side::SyncSide;
