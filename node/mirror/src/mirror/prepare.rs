@@ -42,6 +42,8 @@ struct Inspected {
     slot: Slot,
     /// The record of an earlier mirror of the same source.
     earlier: Option<Record>,
+    /// Whether that mirror wrote without a fence, so that the target may have taken it for another client.
+    was_unfenced: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -138,9 +140,11 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
                 .to_owned(),
         );
     }
+    // The origin is missing if the mirror or the target ran version 0.2, as it may again after a rollback.
+    let was_unfenced = earlier.as_ref().is_some_and(|record| record.target_origin.is_none());
     // The keys that were mirrored without --keep-deleted have to lose their deadlines.
     let earlier = earlier.filter(|record| record.keeps_deleted == plan.options.keep_deleted);
-    Ok(Inspected { source, target, is_target_empty, slot, earlier })
+    Ok(Inspected { source, target, is_target_empty, slot, earlier, was_unfenced })
 }
 
 /// Locks other writers out of the target.
@@ -164,11 +168,11 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
 
 /// Stores the record of this mirror, with the earlier positions if they still apply.
 async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
-    let Inspected { source, mut target, is_target_empty, slot, earlier } = inspected;
+    let Inspected { source, mut target, is_target_empty, slot, earlier, was_unfenced } = inspected;
     let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
     // A fence belongs to a whole partition.
     if plan.subset.is_whole() {
-        take_over(&mut target, lock, overwrites, plan).await?;
+        take_over(&mut target, lock, overwrites || was_unfenced, plan).await?;
     }
     let owns_target = overwrites && (plan.options.standby || target.identity.role == CollectionRole::Standby);
     let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);

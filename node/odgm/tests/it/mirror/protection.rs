@@ -173,3 +173,23 @@ async fn neither_a_mirror_nor_a_sync_takes_the_keys_that_a_salvage_lost_for_dele
     }
     assert!(salvage::read(&source, "twins").await.unwrap() == written[1].1, "the sync returns the lost keys");
 }
+
+#[test]
+fn the_writes_of_a_mirror_that_was_rolled_back_are_not_those_of_another_client() {
+    let node = Node::start();
+    let site = Site::new(node.endpoint(), node.endpoint());
+    let mirror = ["default", "--as", "copy"];
+    site.once(&mirror);
+    // A mirror of 0.2.0 writes without a fence, and stores a record without origins.
+    node.done(&["put", "copy/status", "rolled back"]);
+    let mut record: Value = serde_json::from_str(&node.done(&["get", "odgm-mirrors/copy", "--raw"])).unwrap();
+    record.as_object_mut().unwrap().remove("target_origin").unwrap();
+    node.done(&["put", "odgm-mirrors/copy", &record.to_string()]);
+    node.done(&["put", "default/status", "upgraded again"]);
+    site.once(&mirror);
+    assert_eq!(node.done(&["get", "copy/status", "--raw"]), "upgraded again");
+
+    node.done(&["put", "copy/status", "of another client"]);
+    node.done(&["put", "default/status", "later"]);
+    assert!(site.refused(&mirror).contains("another client"));
+}
