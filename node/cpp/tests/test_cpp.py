@@ -11,10 +11,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import later_node
 import odgm
 import pytest
 from drivers import SANITIZERS, Driver, create, own_session
-from nodes import DEADLINE, REPOSITORY, Node, Proxy, free_port, prepare_cluster, running, until
+from nodes import DEADLINE, REPOSITORY, Listener, Node, Proxy, free_port, prepare_cluster, running, until
 
 SHARED = REPOSITORY / "shard/client/tests"
 SCENARIOS = json.loads((SHARED / "scenarios.json").read_text())
@@ -71,7 +72,7 @@ def scenarios(grid: odgm.Grid, node: Node) -> Iterator[Runs]:
     pool.shutdown(cancel_futures=True)
 
 
-def run_scenario(grid: odgm.Grid, node: Node, scenario: dict[str, Any], sanitizer: str) -> None:
+def run_scenario(grid: odgm.Grid, node: Listener, scenario: dict[str, Any], sanitizer: str) -> None:
     with contextlib.closing(Proxy(node)) as proxy, Driver(sanitizer) as cpp:
         cpp.connect(proxy.endpoint, create(grid, **scenario["collection"]).name, 5000)
         for step in scenario["steps"]:
@@ -117,6 +118,20 @@ def test_the_shared_cases_of_the_retry_rule(cpp: Driver) -> None:
         result = cpp.result("retries", rid=rid, replies=replies, times_out=case.get("times_out", False))
         then = "INTERNAL" if result.get("message") == "INTERNAL: INTERNAL" else result.get("fails", "retry")
         assert then == case["then"], case
+
+
+def test_a_later_node_may_add_codes(cpp: Driver, grid: odgm.Grid, node: Node) -> None:
+    with contextlib.closing(later_node.LaterNode(node)) as later:
+        cpp.connect(later.endpoint, create(grid, partitions=1).name)
+        later.next_refusals = [later_node.REFUSAL, later_node.REFUSAL | {"retry": True}]
+        assert cpp.fails("increment", key="n") == "LATER"
+        assert cpp("increment", key="n") == 1 and not later.next_refusals
+
+
+@pytest.mark.parametrize("scenario", later_node.SCENARIOS, ids=lambda scenario: scenario["name"])
+def test_scenario_with_a_later_node(grid: odgm.Grid, node: Node, scenario: dict[str, Any]) -> None:
+    with contextlib.closing(later_node.LaterNode(node)) as later:
+        run_scenario(grid, later, scenario, "address")
 
 
 def test_the_refusal_of_another_request_is_dropped(cpp: Driver) -> None:

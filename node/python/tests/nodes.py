@@ -13,7 +13,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -182,10 +182,14 @@ def running(nodes: list[Node]) -> Iterator[list[Node]]:
         yield nodes
 
 
+class Listener(Protocol):
+    port: int
+
+
 class Proxy:
     """Forwards TCP connections to a node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Listener) -> None:
         self._port = node.port
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"tcp/127.0.0.1:{self._listener.getsockname()[1]}"

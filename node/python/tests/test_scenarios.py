@@ -12,6 +12,10 @@ from test_shared_cases import cases
 
 @pytest.mark.parametrize("scenario", cases("scenarios.json"), ids=lambda scenario: scenario["name"])
 def test_scenario(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> None:
+    play(grid, name, proxy, scenario)
+
+
+def play(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> None:
     grid.create_collection(name, **scenario["collection"]).count()
     kept: dict[str, Any] = {}
     with odgm.connect(proxy.endpoint, timeout=5) as remote:
