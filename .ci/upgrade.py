@@ -1,4 +1,5 @@
 """Upgrades three nodes from a released commit under load, rolls them back, upgrades them again, and finalizes.
+Also runs the released command line and Python package against a new node, and the new command line against an old one.
 
 Run it with `.ci/run upgrade`. The variable ODGM names the new program.
 """
@@ -8,15 +9,24 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
+from commands import CommandLine
 from nodes import PROGRAM, REPOSITORY, Node, prepare_cluster, running, until
 from upgrade_load import COLLECTIONS, Load
 
 # An unoptimized build takes the least time in total.
 PROFILE = ["debug=false", "debug-assertions=false", "package.odgm-shard.opt-level=0", "package.odgm-storage.opt-level=0"]
+# The tests of a released Python package that need no cluster, and do not compare it with the program's version.
+PACKAGE_TESTS = ["access", "aio", "captured", "coordination", "lists", "many", "objects", "series", "watches"]
+
+
+def check_out(commit: str, directory: str) -> None:
+    archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", commit])
+    subprocess.run(["tar", "-xm", "-C", directory], input=archive, check=True)
 
 
 def build(commit: str, builds: Path) -> Path:
@@ -24,8 +34,7 @@ def build(commit: str, builds: Path) -> Path:
     program = builds / f"odgm-{commit}"
     if not program.exists():
         with tempfile.TemporaryDirectory() as source:
-            archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", commit])
-            subprocess.run(["tar", "-xm", "-C", source], input=archive, check=True)
+            check_out(commit, source)
             command = ["cargo", "build", "--locked", "--bin=odgm", f"--target-dir={builds}/target"]
             command += [f"--config=profile.dev.{setting}" for setting in PROFILE]
             subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, check=True)
@@ -66,6 +75,8 @@ def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
     run(PROGRAM, nodes[0], "backup", nodes[0].directory / "mixed.backup")
     replace(nodes[2:], PROGRAM, load)
     until(lambda: formats(nodes[0], "formats_pending") > before)
+    if before >= 5:
+        run(old, nodes[0], "backup", nodes[0].directory / "pending.backup")
     # The old version must also read the snapshots of the new one, and recover from its crash.
     for shard in "raft/0", "counters/0", "jobs/0", "locks/0":
         run(PROGRAM, nodes[0], "shard", "snapshot", shard)
@@ -108,7 +119,7 @@ def copy_before(source: Node, standby: Node, old: Path) -> None:
     run(old, source, "mirror", "raft", "--to=standby", "--once")
 
 
-def copy_after(source: Node, standby: Node) -> None:
+def copy_after(source: Node, standby: Node, old: Path) -> None:
     assert standby.stop() == 0
     start(standby, PROGRAM)
     until(standby.is_ready)
@@ -116,6 +127,31 @@ def copy_after(source: Node, standby: Node) -> None:
     assert mirrored["puts"] and not mirrored["compared"], f"the mirror did not continue: {mirrored}"
     assert run(PROGRAM, source, "list", "raft", "--count") == run(PROGRAM, standby, "list", "raft", "--count")
     assert run(PROGRAM, standby, "restore", source.directory / "old.backup", "--only=raft", "--as=old")["objects"]
+    run(PROGRAM, standby, "cluster", "finalize")
+    # The mirror is rolled back and upgraded again.
+    for program in PROGRAM, old, PROGRAM:
+        run(program, source, "increment", "raft/mirrored")
+        assert run(program, source, "mirror", "raft", "--to=standby", "--once")["puts"]
+
+
+def run_commands(command_line: Path, node_program: Path, released: int, directory: Path) -> None:
+    print(f"the commands of {command_line.name} against a node of {node_program.name}", flush=True)
+    directory.mkdir()
+    node = Node(directory)
+    site = Node(directory, "site")
+    node.program = site.program = node_program
+    with running([node, site]):
+        CommandLine(command_line, directory, node.endpoint, site.endpoint).run_all(released)
+
+
+def run_released_package(commit: str) -> None:
+    """Runs the tests of the commit's Python package, which start nodes of the new program."""
+    with tempfile.TemporaryDirectory() as source:
+        check_out(commit, source)
+        package = Path(source, "node/python")
+        tests = [test for name in PACKAGE_TESTS for test in package.glob(f"tests/test_{name}.py")]
+        environment = os.environ | {"ODGM": str(PROGRAM), "PYTHONPATH": str(package / "src")}
+        subprocess.run([sys.executable, "-m", "pytest", "-q", *tests], cwd=package, env=environment, check=True)
 
 
 def main() -> None:
@@ -145,9 +181,13 @@ def main() -> None:
             roll_back_and_forth(nodes, old, load)
             finalize(nodes, old, load)
         if released >= 5:
-            copy_after(nodes[0], standby)
+            copy_after(nodes[0], standby, old)
         mixed = nodes[0].directory / "mixed.backup"
         assert run(PROGRAM, nodes[0], "restore", mixed, "--only=mst", "--as=restored")["objects"]
+    run_commands(old, PROGRAM, released, directory / "old-commands")
+    run_commands(PROGRAM, old, released, directory / "new-commands")
+    if released >= 5:
+        run_released_package(arguments.commit)
     shutil.rmtree(directory)
     print(f"no lost write, stale read or missed event in these rounds: {dict(load.rounds)}")
 
