@@ -46,6 +46,7 @@ CASES = {
     "OdgmBackupOverdue": ("odgm_backup_timestamp_seconds", "0x180", "-200000x180"),
     "OdgmAccessProblems": ("odgm_access_problems", "0x180", "1x180"),
     "OdgmCertificateExpiring": ("odgm_certificate_expiry_timestamp_seconds", "9000000x180", "900000x180"),
+    "OdgmUpgradeNotFinalized": ("odgm_upgrade_pending", "1x180", "1x4400"),
 }
 OTHER_SERIES = {
     "odgm_disk_kept_bytes": "50x180",
@@ -78,7 +79,8 @@ def test_each_alert_fires_alone_for_its_fault(tmp_path: Path) -> None:
         values = OTHER_SERIES | {name: bad if alert == firing else good for alert, (name, good, bad) in CASES.items()}
         series = [{"series": selector(name), "values": them} for name, them in values.items()]
         expected = [{"labels": f'{{alertname="{firing}"}}', "value": 1}] if firing else []
-        check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "179m"}
+        time = "73h" if firing == "OdgmUpgradeNotFinalized" else "179m"
+        check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": time}
         return {"interval": "1m", "input_series": series, "promql_expr_test": [check | {"exp_samples": expected}]}
 
     tests = {"rule_files": [str(RULES_FILE)], "tests": [scenario(alert) for alert in [None, *CASES]]}
@@ -90,7 +92,7 @@ def test_the_manual_has_every_alert_and_metric() -> None:
     assert re.findall(r"^### (Odgm\w+)\n\n\S", MANUAL, re.MULTILINE) == [rule["alert"] for rule in RULES]
     reference = (REPOSITORY / "docs/reference/metrics.md").read_text()
     assert set(re.findall(r"^\| `((?:odgm|process)_\w+)` ", reference, re.MULTILINE)) == CATALOG
-    crates = "node/cli", "node/daemon", "shard/server"
+    crates = "node/daemon", "shard/server"
     sources = [path for crate in crates for path in (REPOSITORY / crate / "src").rglob("*.rs")]
     code = "".join(path.read_text() for path in sources if path.name != "catalog.rs")
     assert {name for name in CATALOG if f'"{name}"' not in code} == set()

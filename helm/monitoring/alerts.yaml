@@ -129,3 +129,9 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations: { summary: "A certificate of {{ $labels.instance }} expires within two weeks." }
+      - alert: OdgmUpgradeNotFinalized
+        expr: >-
+          max by (namespace, job) (odgm_upgrade_pending{job=~".*odgm.*"}) > 0
+        for: 3d
+        labels: { severity: warning }
+        annotations: { summary: "All nodes were upgraded three days ago, but the upgrade is not finalized." }

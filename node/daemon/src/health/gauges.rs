@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::gauge;
+use odgm_shard_server::cluster::formats;
 use tokio::runtime::Handle;
 
 use crate::context::NodeContext;
@@ -56,6 +57,7 @@ fn set_from_memory(context: &NodeContext) {
     let (view, resources) = (ClusterView::of(NodeSnapshot::take(context)), own::resources(context));
     let (node, availability, problems) = (&view.node, &view.availability, view.problems());
     gauge!("odgm_ready").set(u8::from(view.reasons.is_empty()));
+    gauge!("odgm_upgrade_pending").set(u8::from(formats::pending(&node.records).is_some()));
     let outages = problems.iter().filter(|problem| problem.is_outage).count();
     gauge!("odgm_problems", "state" => "unavailable").set(outages as f64);
     gauge!("odgm_problems", "state" => "degraded").set((problems.len() - outages) as f64);

@@ -91,12 +91,16 @@ fn a_manual_upgrade_keeps_the_released_formats_until_it_is_finalized() {
     node.restart();
     until("the upgrade is pending", || formats(node) == json!([5, FORMATS]));
     assert!(node.done(&["cluster", "status"]).contains("odgm cluster finalize"));
+    assert!(node.fetch("/metrics").contains("\nodgm_upgrade_pending 1"));
+    let refused = node.refused(&["collection", "create", "early", "--storage", "memory", "-o", "json"]);
+    assert!(refused.contains("odgm cluster finalize") && refused.contains(r#""retry":false"#), "{refused}");
     assert_eq!(marked(), 1, "released versions start only with this format");
 
     for _ in 0..2 {
         assert_eq!(node.json(&["cluster", "finalize"]), json!({"formats": FORMATS}));
     }
     until("the directory is marked", || marked() == FORMATS);
+    assert!(node.fetch("/metrics").contains("\nodgm_upgrade_pending 0"));
     node.kill();
     node.restart();
     until("the formats are kept", || formats(node) == json!([FORMATS, null]));

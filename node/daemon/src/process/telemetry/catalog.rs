@@ -126,6 +126,7 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ),
     ("odgm_problems", "state", "Problems of the cluster and of this node, by the state that they cause"),
     ("odgm_ready", "", "1 while this node is ready"),
+    ("odgm_upgrade_pending", "", "1 while all nodes are upgraded, but the upgrade is not finalized"),
     (
         "odgm_nodes",
         "state",
