@@ -61,10 +61,6 @@ impl NodeBuilder {
             "NodeBuilder::run starts its own runtime; inside a runtime, call Node::start"
         );
         self.config.validate()?;
-        anyhow::ensure!(
-            self.config.sync.is_empty(),
-            "only `odgm start` runs the section sync; run `odgm sync` beside this program"
-        );
         if let Err(error) = odgm_transport::zenoh::prepare_runtime() {
             tracing::warn!(%error, "zenoh runs with its default threads");
         }

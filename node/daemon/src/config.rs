@@ -89,7 +89,7 @@ pub struct Configuration {
     /// Differences from existing collections are reported, never applied. Defaults to a single collection,
     /// `default`, with one replica.
     pub collections: Vec<CollectionSpec>,
-    /// Objects that `odgm start` keeps equal with another cluster, as `odgm sync` does.
+    /// Objects that the node keeps equal with another cluster, as `odgm sync` does.
     pub sync: Vec<SyncOptions>,
     /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
     pub captures: BTreeMap<String, Vec<CaptureSpec>>,

@@ -7,6 +7,8 @@
 //! is waiting for its cluster is live but not ready.
 
 mod handler;
+mod probe;
+mod syncs;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+pub use self::probe::Probe;
+use self::syncs::Syncs;
 use crate::admin::{self, auto_join, configured_collections, meta};
 use crate::clients::access::Access;
 use crate::clients::port::{ClientPort, LoadAccess, discovery};
@@ -49,7 +53,6 @@ use crate::membership::{removal, survey};
 use crate::peers::connections;
 use crate::process::tasks::Tasks;
 use crate::repartition;
-use crate::reports::readiness::Readiness;
 use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, reconfigure, restore};
 use crate::stopped::unattended;
@@ -64,6 +67,7 @@ pub struct Node {
     cluster: Arc<dyn Session>,
     port: Arc<ClientPort>,
     tasks: Tasks,
+    syncs: Option<Syncs>,
 }
 
 impl Node {
@@ -76,10 +80,10 @@ impl Node {
         Node::start_with(config.into()).await
     }
 
-    /// Like [`Node::start`], but accepts all settings.
+    /// Like [`Node::start`], but accepts all settings. The syncs begin when the node is ready.
     ///
     /// # Errors
-    /// Fails like [`Node::start`].
+    /// Fails like [`Node::start`], or if a sync is invalid.
     pub async fn start_with(config: Configuration) -> anyhow::Result<Node> {
         Node::start_boxed(config).await
     }
@@ -91,6 +95,7 @@ impl Node {
     }
 
     async fn open(config: Configuration) -> anyhow::Result<Node> {
+        syncs::validate(&config)?;
         let cores = Cores::start().context("failed to start the core threads")?;
         config.zenoh_ports().iter().for_each(|port| port.log());
         let secrets = config.read_secrets()?;
@@ -167,7 +172,15 @@ impl Node {
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));
-        Ok(Node { context, cluster, port, tasks })
+        let mut node = Node { context, cluster, port, tasks, syncs: None };
+        let activity = node.context.activity.clone();
+        match Syncs::start(&node.context.member.config, node.probe(), node.local_session(), activity) {
+            Ok(syncs) => node.syncs = syncs,
+            Err(error) => {
+                node.context.member.fail(Failure::Start(format!("failed to start the syncs: {error}")))
+            }
+        }
+        Ok(node)
     }
 
     /// Completes when the node is ready and every shard with a replica on this node is being served.
@@ -175,21 +188,10 @@ impl Node {
     /// # Errors
     /// Fails if the node fails before it is ready.
     pub async fn ready(&self) -> Result<(), Failure> {
-        let mut ticks = self.context.host.readiness.subscribe();
-        // The last tick may be a second old, so a new snapshot confirms it.
-        let is_ready = |readiness: Readiness| {
-            let node = (readiness == Readiness::Ready).then(|| NodeSnapshot::take(&self.context));
-            node.is_some_and(|node| node.is_served() && checks::reasons(&node).is_empty())
-        };
-        loop {
-            let readiness = *ticks.borrow_and_update();
-            if is_ready(readiness) {
-                return Ok(());
-            }
-            tokio::select! {
-                failure = self.failed() => return Err(failure),
-                Ok(()) = ticks.changed() => {}
-            }
+        tokio::select! {
+            biased;
+            () = self.probe().ready() => Ok(()),
+            failure = self.failed() => Err(failure),
         }
     }
 
@@ -205,12 +207,6 @@ impl Node {
     /// Returns a session for a client inside this process, to which no access control applies.
     pub fn local_session(&self) -> Arc<dyn Session> {
         Arc::new(crate::clients::local_session::LocalSession(self.context.clients.clone()))
-    }
-
-    /// Shows the state of a sync that runs in this process in the console. Not part of the stable interface.
-    #[doc(hidden)]
-    pub fn report_sync(&self, sync: crate::reports::mirrors::Mirror) {
-        self.context.activity.report_sync(sync);
     }
 
     /// Returns the status of the node, its shards and its storage layers.
@@ -283,7 +279,10 @@ impl Node {
     }
 
     /// `closing` limits only the wait for the sessions.
-    async fn stop_within(self, closing: Duration) {
+    async fn stop_within(mut self, closing: Duration) {
+        if let Some(syncs) = self.syncs.take() {
+            syncs.stop().await;
+        }
         self.context.host.stores.storage.stop_waiting();
         let failed = self.context.member.failure.borrow().is_some();
         if !failed {
@@ -331,24 +330,6 @@ impl Node {
             tracing::info!("timed out closing the sessions; they will close when the process exits");
         }
         let _ = tokio::task::spawn_blocking(crate::process::telemetry::flush_log).await;
-    }
-}
-
-/// Exposes the state of a node, for example to its HTTP port.
-#[derive(Debug, Clone)]
-pub struct Probe {
-    context: Arc<NodeContext>,
-}
-
-impl Probe {
-    /// Returns the readiness checks and their failures; see [`Node::readiness`].
-    pub fn checks(&self) -> Vec<Check> {
-        checks::checks(&NodeSnapshot::take(&self.context))
-    }
-
-    /// See [`Node::status`].
-    pub fn status(&self) -> serde_json::Value {
-        status::status(&self.context)
     }
 }
 

@@ -43,10 +43,11 @@
 //!
 //! # An embedded node
 //!
-//! With the default feature `node`, a program can run a node in its own process:
+//! With the feature `embedded`, a program can run a node in its own process. The default features include it;
+//! turn them off to compile neither the command line nor the benchmarks.
 //!
 //! ```no_run
-//! # #[cfg(feature = "node")]
+//! # #[cfg(feature = "embedded")]
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     use odgm::node::{Node, NodeConfig};
 //!
@@ -58,7 +59,7 @@
 //!     })?;
 //!     Ok(())
 //! }
-//! # #[cfg(not(feature = "node"))]
+//! # #[cfg(not(feature = "embedded"))]
 //! # fn main() {}
 //! ```
 
@@ -76,10 +77,10 @@ pub use odgm_transport::options::SessionOptions;
 pub use odgm_shard_client as client;
 
 /// A node embedded in a program.
-#[cfg(feature = "node")]
+#[cfg(feature = "embedded")]
 pub mod node {
     pub use odgm_node_daemon::builder::NodeBuilder;
-    pub use odgm_node_daemon::config::{Configuration, NodeConfig, Storage, Upgrade};
+    pub use odgm_node_daemon::config::{Configuration, NodeConfig, Storage, SyncOptions, SyncSide, Upgrade};
     pub use odgm_node_daemon::node::Node;
     pub use odgm_node_daemon::process::crash::end_on_panic;
     pub use odgm_shard_server::cluster::{CollectionSpec, Replication};

@@ -29,6 +29,7 @@ mod discovery;
 mod divergent;
 mod doctor;
 mod duplicate_node;
+mod embedded;
 mod events;
 mod first_start;
 mod freeze;
