@@ -189,7 +189,7 @@ def test_a_mirror_has_no_lag_after_a_failover(nodes: list[Node], grid: odgm.Grid
 
 
 def test_a_backup_of_other_data_is_not_recorded(nodes: list[Node], grid: odgm.Grid) -> None:
-    origin = grid.admin("collections/locks")["origin"]
+    origin = grid.admin("collections/locks", "status")["origin"]
     for given, objects, problem in ("other", 1, "origin"), (origin, -1, "objects"):
         with pytest.raises(odgm.Error, match=problem):
             grid.admin("collections/locks", "backed_up", {"objects": objects}, id=given)

@@ -91,10 +91,10 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     system.raft.read_barrier().await?;
     match (path.as_slice(), request.op.as_deref()) {
-        (["collections"], None | Some("list")) => {
-            Ok(collections::list(admin, &ClusterMap::read(&system.raft.view())?))
+        (["collections"], op @ (None | Some("list" | "status"))) => {
+            Ok(collections::list(admin, &ClusterMap::read(&system.raft.view())?, op))
         }
-        (["collections", name], None) => collections::describe(admin, system, name),
+        (["collections", name], None | Some("status")) => collections::describe(admin, system, name, request),
         (["collections", name], Some("create" | "restore")) => {
             collections::create(admin, system, name, request).await
         }
@@ -136,7 +136,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(
             op,
-            "create, update, delete, repartition, promote, demote, backed_up, restore or restored",
+            "status, create, update, delete, repartition, promote, demote, backed_up, restore or restored",
         )),
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))

@@ -29,22 +29,28 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the other nodes to apply new captures or a new role, which they do not report.
 const APPLY_DELAY: Duration = Duration::from_millis(250);
 
-pub(crate) fn list(admin: &Admin, map: &ClusterMap) -> Value {
-    map.collections.iter().map(|(name, collection)| summary(admin, map, name, &collection.record)).collect()
+/// Describes all collections, in the form that `op` selects.
+pub(crate) fn list(admin: &Admin, map: &ClusterMap, op: Option<&str>) -> Value {
+    map.collections.iter().map(|(name, it)| summary(admin, map, name, &it.record, op)).collect()
 }
 
-fn summary(admin: &Admin, map: &ClusterMap, name: &CollectionName, collection: &CollectionRecord) -> Value {
+fn settings(collection: &CollectionRecord) -> Value {
+    let mut definition = collection.definition();
+    definition.spec.tombstones = definition.spec.tombstones();
+    json!(definition)
+}
+
+fn summary(
+    admin: &Admin,
+    map: &ClusterMap,
+    name: &CollectionName,
+    collection: &CollectionRecord,
+    op: Option<&str>,
+) -> Value {
     let mut described = meta::describe(&admin.member, map, name, collection);
-    described["name"] = json!(name.as_str());
-    described["replicas"] = json!(collection.spec.replicas);
-    described["events"] = json!(collection.spec.events);
-    described["indexes"] = json!(collection.spec.indexes);
-    described["limits"] = json!(collection.spec.limits);
-    if !collection.storage.is_default() {
-        described["storage"] = json!(collection.storage);
-    }
-    if let Some(tombstones) = collection.spec.tombstones() {
-        described["tombstones"] = json!(tombstones);
+    let unset = json!({"replicas": null, "indexes": [], "limits": {}});
+    for (field, value) in [unset, settings(collection)].iter().filter_map(Value::as_object).flatten() {
+        described[field] = value.clone();
     }
     if let Some(restore) = &collection.restore {
         described["restore"] = json!(restore);
@@ -56,18 +62,26 @@ fn summary(admin: &Admin, map: &ClusterMap, name: &CollectionName, collection: &
         described["repartition"]["partitions"] = json!(target.len());
         described["repartition"]["phase"] = json!(running.phase);
     }
-    if !collection.capture.is_empty() {
-        described["capture"] = json!(collection.capture);
+    match (op, &mut described) {
+        // Command lines before 0.4.0 mistake an unknown field of this reply for a setting, so it must gain no status.
+        (None, Value::Object(fields)) => fields.retain(|field, _| field != "cluster" && field != "origin"),
+        (Some("status"), _) => described["settings"] = settings(collection),
+        _ => {}
     }
     described
 }
 
-pub(super) fn describe(admin: &Admin, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
+pub(super) fn describe(
+    admin: &Admin,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
     let map = ClusterMap::read(&system.raft.view())?;
     let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
     let (name, collection) =
         found.ok_or_else(|| Refusal::new(Code::NoCollection, format!("no collection {name:?}")))?;
-    Ok(summary(admin, &map, name, &collection.record))
+    Ok(summary(admin, &map, name, &collection.record, request.op.as_deref()))
 }
 
 /// Creates a collection. With `op=restore`, begins its restore, whether or not it exists.
@@ -99,7 +113,7 @@ pub(super) async fn create(
     let created = created.await?;
     // Wait so that the client can write to the new collection immediately.
     settled(admin, || is_served(admin, &system.map().borrow(), name)).await;
-    reply(admin, system, name, created)
+    reply(describe(admin, system, name, request), created)
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
@@ -111,10 +125,10 @@ fn stored_reply(description: &CollectionDefinition, incarnation: &str) -> Value 
     described
 }
 
-/// Describes the collection with its current shards. A retry receives the original reply if that collection
+/// Returns the current description. A retry receives the original reply if that collection
 /// no longer exists.
-fn reply(admin: &Admin, system: &SystemShard, name: &str, changed: Changed) -> Result<Value, Refusal> {
-    match (describe(admin, system, name), changed) {
+fn reply(current: Result<Value, Refusal>, changed: Changed) -> Result<Value, Refusal> {
+    match (current, changed) {
         (Ok(now), Changed::Now(_)) => Ok(now),
         (Ok(now), Changed::Before(first)) if now["incarnation"] == first["incarnation"] => Ok(now),
         (_, Changed::Before(first)) => Ok(first),
@@ -188,7 +202,7 @@ pub(super) async fn update(
     if update.capture.is_some() {
         await_shards(admin, system).await;
     }
-    reply(admin, system, name, changed)
+    reply(describe(admin, system, name, request), changed)
 }
 
 /// Gives the shards time to apply a change of the records.
@@ -217,7 +231,7 @@ pub(super) async fn set_role(
     });
     changed.await?;
     await_shards(admin, system).await;
-    describe(admin, system, name)
+    describe(admin, system, name, request)
 }
 
 /// Records a complete backup. A retry only moves its time, so the reply is not remembered.
@@ -259,7 +273,7 @@ pub(super) async fn repartition(
         ))
     });
     changed.await?;
-    describe(admin, system, name)
+    describe(admin, system, name, request)
 }
 
 pub(super) async fn delete(
