@@ -16,10 +16,11 @@ pub enum ShardResult {
     Differs,
     /// Replicas differ, and no majority agrees. Nothing is changed.
     NoMajority,
-    /// No difference was found, but not all replicas could be compared.
-    Incomplete,
     /// The replicas of an `mst` or `eventual` shard have not exchanged all writes yet.
     Converging,
+    /// No difference was found, but not all replicas could be compared. Also any result of a later version.
+    #[serde(other)]
+    Incomplete,
 }
 
 impl ShardResult {
@@ -53,6 +54,7 @@ pub enum ReplicaResult {
     /// Replicas differ, and it is unknown which one is correct.
     Undecided,
     /// Not compared; the report has the reason.
+    #[serde(other)]
     NotCompared,
 }
 

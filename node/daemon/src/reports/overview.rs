@@ -67,6 +67,9 @@ pub enum NodeState {
     Leaving,
     /// Connected, but not a member of any cluster.
     Waiting,
+    /// A value of a later version.
+    #[serde(other)]
+    Unknown,
 }
 
 impl NodeState {
@@ -129,6 +132,9 @@ pub enum ReplicaRole {
     Leaving,
     #[default]
     Absent,
+    /// A value of a later version.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The requests to all nodes in one interval.
