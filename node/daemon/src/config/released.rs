@@ -20,30 +20,84 @@ use super::{
     MemoryLimit, NodeOptions, Period, RaftOptions, Setting, StorageOptions, ZenohOptions,
 };
 
-/// The settings of a [`Configuration`] that version 0.2.0 had. Convert it with `into` to change later ones.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "Configuration", into = "Configuration")]
-pub struct NodeConfig {
-    /// See [`Configuration::node`].
-    pub node: NodeOptions,
-    /// See [`Configuration::cluster`].
-    pub cluster: ClusterOptions,
-    /// See [`Configuration::zenoh`].
-    pub zenoh: ZenohOptions,
-    /// See [`Configuration::access`].
-    pub access: Option<AccessOptions>,
-    /// See [`Configuration::http`].
-    pub http: HttpOptions,
-    /// See [`Configuration::storage`].
-    pub storage: StorageOptions,
-    /// See [`Configuration::raft`].
-    pub raft: RaftOptions,
-    /// See [`Configuration::limits`].
-    pub limits: LimitOptions,
-    /// See [`Configuration::collections`].
-    pub collections: Vec<CollectionSpec>,
-    /// See [`Configuration::captures`].
-    pub captures: BTreeMap<String, Vec<CaptureSpec>>,
+/// Declares a struct with some of the fields of another, and the conversions between them.
+macro_rules! part {
+    ($(#[$meta:meta])* $part:ident of $whole:ident { $($field:ident: $type:ty $(= $narrow:path)?,)* }) => {
+        $(#[$meta])*
+        pub struct $part {
+            $(
+                #[doc = concat!("See [`", stringify!($whole), "::", stringify!($field), "`].")]
+                pub $field: $type,
+            )*
+        }
+
+        impl $part {
+            fn part_of(whole: $whole) -> Self {
+                $part { $($field: $($narrow)?(whole.$field),)* }
+            }
+        }
+
+        impl Default for $part {
+            fn default() -> Self {
+                $part::part_of($whole::default())
+            }
+        }
+
+        impl From<$part> for $whole {
+            fn from(part: $part) -> Self {
+                $whole { $($field: part.$field.into(),)* ..$whole::default() }
+            }
+        }
+    };
+}
+
+part! {
+    /// The settings of a [`Configuration`] that version 0.2.0 had. Convert it with `into` to change later ones.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[serde(try_from = "Configuration", into = "Configuration")]
+    NodeConfig of Configuration {
+        node: NodeOptions,
+        cluster: ClusterOptions = ClusterOptions::part_of,
+        zenoh: ZenohOptions,
+        access: Option<AccessOptions>,
+        http: HttpOptions = HttpOptions::part_of,
+        storage: StorageOptions,
+        raft: RaftOptions,
+        limits: LimitOptions,
+        collections: Vec<CollectionSpec>,
+        captures: BTreeMap<String, Vec<CaptureSpec>>,
+    }
+}
+
+part! {
+    /// The part of [`ClusterSection`] in a [`NodeConfig`].
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    ClusterOptions of ClusterSection {
+        name: String,
+        root: String,
+        listen: Vec<String>,
+        peers: Vec<String>,
+        expected_nodes: u32,
+        bootstrap: String,
+        auto_join: bool,
+        secret_file: String,
+        check_interval: Period,
+    }
+}
+
+part! {
+    /// The part of [`HttpSection`] in a [`NodeConfig`].
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    HttpOptions of HttpSection {
+        listen: String,
+        token_file: String,
+        data: Option<bool>,
+        hosts: Vec<String>,
+        certificate_file: String,
+        key_file: String,
+    }
 }
 
 /// A loaded and validated [`NodeConfig`].
@@ -129,51 +183,6 @@ impl NodeConfig {
     pub fn collection_specs(&self) -> Vec<CollectionSpec> {
         Configuration::from(self.clone()).collection_specs()
     }
-
-    fn part_of(config: Configuration) -> Self {
-        let Configuration {
-            node,
-            cluster,
-            zenoh,
-            access,
-            http,
-            storage,
-            raft,
-            limits,
-            collections,
-            captures,
-            ..
-        } = config;
-        let (cluster, http) = (ClusterOptions::part_of(cluster), HttpOptions::part_of(http));
-        NodeConfig { node, cluster, zenoh, access, http, storage, raft, limits, collections, captures }
-    }
-}
-
-impl Default for NodeConfig {
-    fn default() -> Self {
-        NodeConfig::part_of(Configuration::default())
-    }
-}
-
-impl From<NodeConfig> for Configuration {
-    fn from(config: NodeConfig) -> Self {
-        let NodeConfig { node, cluster, zenoh, access, http, storage, raft, limits, collections, captures } =
-            config;
-        let (cluster, http) = (cluster.into(), http.into());
-        Configuration {
-            node,
-            cluster,
-            zenoh,
-            access,
-            http,
-            storage,
-            raft,
-            limits,
-            collections,
-            captures,
-            ..Configuration::default()
-        }
-    }
 }
 
 /// Refuses a setting that would be lost, except `http.limits`: only `odgm start` serves the requests that they limit.
@@ -209,128 +218,4 @@ fn first_difference(given: &Value, kept: &Value) -> String {
         _ => None,
     };
     step.map(|(step, given, kept)| step + &first_difference(given, kept)).unwrap_or_default()
-}
-
-/// The part of [`ClusterSection`] in a [`NodeConfig`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ClusterOptions {
-    /// See [`ClusterSection::name`].
-    pub name: String,
-    /// See [`ClusterSection::root`].
-    pub root: String,
-    /// See [`ClusterSection::listen`].
-    pub listen: Vec<String>,
-    /// See [`ClusterSection::peers`].
-    pub peers: Vec<String>,
-    /// See [`ClusterSection::expected_nodes`].
-    pub expected_nodes: u32,
-    /// See [`ClusterSection::bootstrap`].
-    pub bootstrap: String,
-    /// See [`ClusterSection::auto_join`].
-    pub auto_join: bool,
-    /// See [`ClusterSection::secret_file`].
-    pub secret_file: String,
-    /// See [`ClusterSection::check_interval`].
-    pub check_interval: Period,
-}
-
-impl ClusterOptions {
-    fn part_of(section: ClusterSection) -> Self {
-        let ClusterSection {
-            name,
-            root,
-            listen,
-            peers,
-            expected_nodes,
-            bootstrap,
-            auto_join,
-            secret_file,
-            check_interval,
-            ..
-        } = section;
-        ClusterOptions {
-            name,
-            root,
-            listen,
-            peers,
-            expected_nodes,
-            bootstrap,
-            auto_join,
-            secret_file,
-            check_interval,
-        }
-    }
-}
-
-impl Default for ClusterOptions {
-    fn default() -> Self {
-        ClusterOptions::part_of(ClusterSection::default())
-    }
-}
-
-impl From<ClusterOptions> for ClusterSection {
-    fn from(options: ClusterOptions) -> Self {
-        let ClusterOptions {
-            name,
-            root,
-            listen,
-            peers,
-            expected_nodes,
-            bootstrap,
-            auto_join,
-            secret_file,
-            check_interval,
-        } = options;
-        ClusterSection {
-            name,
-            root,
-            listen,
-            peers,
-            expected_nodes,
-            bootstrap,
-            auto_join,
-            secret_file,
-            check_interval,
-            ..ClusterSection::default()
-        }
-    }
-}
-
-/// The part of [`HttpSection`] in a [`NodeConfig`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct HttpOptions {
-    /// See [`HttpSection::listen`].
-    pub listen: String,
-    /// See [`HttpSection::token_file`].
-    pub token_file: String,
-    /// See [`HttpSection::data`].
-    pub data: Option<bool>,
-    /// See [`HttpSection::hosts`].
-    pub hosts: Vec<String>,
-    /// See [`HttpSection::certificate_file`].
-    pub certificate_file: String,
-    /// See [`HttpSection::key_file`].
-    pub key_file: String,
-}
-
-impl HttpOptions {
-    fn part_of(section: HttpSection) -> Self {
-        let HttpSection { listen, token_file, data, hosts, certificate_file, key_file, .. } = section;
-        HttpOptions { listen, token_file, data, hosts, certificate_file, key_file }
-    }
-}
-
-impl Default for HttpOptions {
-    fn default() -> Self {
-        HttpOptions::part_of(HttpSection::default())
-    }
-}
-
-impl From<HttpOptions> for HttpSection {
-    fn from(options: HttpOptions) -> Self {
-        let HttpOptions { listen, token_file, data, hosts, certificate_file, key_file } = options;
-        HttpSection { listen, token_file, data, hosts, certificate_file, key_file, ..HttpSection::default() }
-    }
 }
