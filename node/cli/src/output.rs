@@ -192,10 +192,7 @@ pub(crate) fn plain(value: &Value) -> String {
 
 /// Formats a key as `object[/entry]`.
 pub fn key_text(key: &ObjectKey) -> String {
-    match &key.entry {
-        Some(entry) => format!("{}/{entry}", key.object),
-        None => key.object.to_string(),
-    }
+    key.to_string()
 }
 
 /// Formats a listed key as a line.

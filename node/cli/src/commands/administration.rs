@@ -106,7 +106,7 @@ pub(super) async fn collection(
         // The same as `name`.
         fields.remove("collection");
     }
-    show_aligned(format, &done, description::ORDER)
+    show_aligned(format, &done, &[&["partition", "serving"][..], &description::RELEASED_SETTINGS].concat())
 }
 
 async fn list_collections(client: &GridClient, format: Format) -> Result<(), Failure> {

@@ -12,25 +12,8 @@ use serde_json::{Value, json};
 
 use super::health;
 
-/// The order of the fields in text output: the settings, then the status.
-pub(super) const ORDER: &[&str] = &[
-    "name",
-    "partitions",
-    "partition_by",
-    "replication",
-    "storage",
-    "partition",
-    "serving",
-    "replicas",
-    "events",
-    "indexes",
-    "tombstones",
-    "limits",
-    "capture",
-];
-
-/// The settings of nodes before version 0.4, which do not report them apart from the status.
-const RELEASED_SETTINGS: [&str; 11] = [
+/// The settings of nodes before version 0.4, which do not report them apart from the status. Text output has this order.
+pub(super) const RELEASED_SETTINGS: [&str; 11] = [
     "name",
     "partitions",
     "partition_by",

@@ -2,7 +2,8 @@
 
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::ObjectId;
-use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
+
+use crate::backup::now_unix_ms;
 
 /// The most that a [`Loader`](odgm_shard_client::copy::Loader) writes atomically.
 pub(crate) const PIECE_KEYS: usize = 14_000;
@@ -32,11 +33,6 @@ pub(crate) struct Grouper {
     expired: u64,
 }
 
-/// Returns the current Unix time in milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    unix_ms(CoreRuntime::wall_clock())
-}
-
 impl Grouper {
     /// Adds a key, and returns the piece that it does not belong to.
     pub(crate) fn push(&mut self, write: Write) -> Option<Piece> {
@@ -45,7 +41,7 @@ impl Grouper {
             complete = self.finish();
             (self.object, self.is_expired) = (Some(write.key.object.clone()), false);
         }
-        if self.is_expired || (write.expiry_ms > 0 && write.expiry_ms <= now_ms()) {
+        if self.is_expired || (write.expiry_ms > 0 && write.expiry_ms <= now_unix_ms()) {
             self.is_expired |= write.key.entry.is_none();
             self.expired += 1;
         } else if write.key.entry.is_none() && write.expiry_ms > 0 {

@@ -8,7 +8,8 @@ use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value};
 use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
 
-use crate::commands::import::objects::{Piece, now_ms};
+use crate::backup::now_unix_ms;
+use crate::commands::import::objects::Piece;
 
 /// Maximum size of an object that is sent as a transaction in JSON.
 const JSON_BYTES: usize = 8 << 20;
@@ -62,7 +63,7 @@ impl<'a> Target<'a> {
     /// the object exists.
     pub(super) async fn create(&self, writes: &[Write]) -> Result<Option<u64>> {
         retried(async || {
-            let live = unexpired(writes, now_ms());
+            let live = unexpired(writes, now_unix_ms());
             let is_created = match live.as_slice() {
                 [] => true,
                 [(key, value, ttl)] => {
