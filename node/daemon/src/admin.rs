@@ -91,9 +91,11 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     system.raft.read_barrier().await?;
     match (path.as_slice(), request.op.as_deref()) {
-        (["collections"], op @ (None | Some("list" | "status"))) => {
-            Ok(collections::list(admin, &ClusterMap::read(&system.raft.view())?, op))
-        }
+        (["collections"], op @ (None | Some("list" | "status"))) => Ok(collections::list(
+            admin,
+            &ClusterMap::read(&system.raft.view())?,
+            op.filter(|op| *op != "list"),
+        )),
         (["collections", name], None | Some("status")) => collections::describe(admin, system, name, request),
         (["collections", name], Some("create" | "restore")) => {
             collections::create(admin, system, name, request).await

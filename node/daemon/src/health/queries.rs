@@ -73,7 +73,7 @@ fn answer(context: &NodeContext, request: &AdminRequest) -> Result<Value, Refusa
 fn status(context: &NodeContext) -> Value {
     let view = ClusterView::of(NodeSnapshot::take(context));
     let (node, map) = (&view.node, &view.node.records);
-    let mut collections = collections::list(&context.admin, map, Some("list"));
+    let mut collections = collections::list(&context.admin, map, Some("status"));
     // Omit the last known servers of unavailable shards.
     for (name, partition) in view.unserved() {
         if let Some(index) = map.collections.keys().position(|known| known.as_str() == name)
