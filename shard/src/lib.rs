@@ -5,9 +5,11 @@
 
 pub use odgm_shard_client as client;
 pub use odgm_shard_protocol::{object, protocol, quantity, text};
+pub use odgm_shard_server::{Error, Result};
+#[doc(hidden)]
 pub use odgm_shard_server::{
-    Error, Result, cluster, codec, containment, error, ntp, planted, repartition, replication, runtime,
-    shard, start, state,
+    cluster, codec, containment, error, ntp, planted, repartition, replication, runtime, shard, start, state,
 };
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub use odgm_shard_sim as sim;

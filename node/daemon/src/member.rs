@@ -85,7 +85,7 @@ impl Member {
     /// earlier version records the report unchanged.
     pub(crate) fn program(&self) -> Program {
         let manual = (self.config.cluster.upgrade == Upgrade::Manual).then_some(FORMATS);
-        formats::hold(&self.records(), Program { manual, ..Program::this() })
+        formats::hold(&self.records(), Program::this().with_manual(manual))
     }
 
     /// Returns the local Raft replica of a group.

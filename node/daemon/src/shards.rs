@@ -27,7 +27,6 @@ use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::map::PlacedShard;
 use odgm_shard_server::cluster::records::incarnation_bytes;
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
-use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
@@ -109,6 +108,14 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
         let not_released = host.member.shards.not_released().get(&shard.group).copied();
         let not_released = not_released.map(|replica| ReplicaRecord { replica, node: host.member.node });
         if let Some(record) = not_released.or(here) {
+            let mut limits = host.limits_of(collection);
+            limits.is_restoring = collection.is_restoring();
+            limits.is_rewound =
+                collection.rewound || collection.restore.is_some() || collection.is_volatile();
+            limits.is_volatile = collection.is_volatile();
+            limits.role = collection.role();
+            limits.mode = mode;
+            limits.inherited = inherited[name].clone();
             let wanting = WantedReplica {
                 collection: name.clone(),
                 partition,
@@ -120,17 +127,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),
                 settings: host.member.shards.settings(collection),
-                limits: Limits {
-                    is_restoring: collection.is_restoring(),
-                    is_rewound: collection.rewound
-                        || collection.restore.is_some()
-                        || collection.is_volatile(),
-                    is_volatile: collection.is_volatile(),
-                    role: collection.role(),
-                    mode,
-                    inherited: inherited[name].clone(),
-                    ..host.limits_of(collection)
-                },
+                limits,
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
                 formats,
                 record,

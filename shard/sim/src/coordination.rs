@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 /// An observation of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Observation {
     /// A lock was granted.
     Held(Held),

@@ -189,6 +189,8 @@ impl Starting {
             let oracle = around.oracle.clone();
             opened.state = Arc::new(WatchedState { at, shard: raft.clone(), oracle });
         }
+        let mut limits = Limits::default();
+        limits.timeout = SERVER_TIMEOUT;
         let object = ObjectShard::<SimulatedRuntime>::start(ShardParts {
             root: "odgm".to_owned(),
             collection: around.collection.clone(),
@@ -196,7 +198,7 @@ impl Starting {
             partitions: u32::try_from(around.plan.shards)
                 .map_err(|error| Error::Invalid(error.to_string()))?,
             incarnation: *b"the-incarnation!",
-            limits: watch::Sender::new(Limits { timeout: SERVER_TIMEOUT, ..Limits::default() }).subscribe(),
+            limits: watch::Sender::new(limits).subscribe(),
             budget: self.budget.clone(),
             election_timeout: around.plan.raft.election_max,
             state: opened.state.clone(),

@@ -28,6 +28,7 @@ const HOUR_NS: i64 = 3_600_000_000_000;
 
 /// A scripted fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Scenario {
     /// Leadership is transferred repeatedly under plain puts, and each time the messages of a later step are lost.
     LossAtEachStepOfATransfer,

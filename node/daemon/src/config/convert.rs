@@ -153,7 +153,9 @@ impl Configuration {
 
     /// Returns the limits on client requests.
     pub fn shard_limits(&self) -> Limits {
-        Limits { value_bytes: self.limits.value_bytes.bytes(), ..Limits::default() }
+        let mut limits = Limits::default();
+        limits.value_bytes = self.limits.value_bytes.bytes();
+        limits
     }
 
     /// Returns the options of each Raft shard.

@@ -181,7 +181,7 @@ fn initial_members(config: &Configuration, me: NodeId, others: &[Hello]) -> Resu
             system_replica: ReplicaId(replica),
             drained: false,
             // A new cluster has no earlier version to return to, so it starts with the newest formats.
-            program: Program { manual: None, ..program },
+            program: program.with_manual(None),
         })
         .collect())
 }

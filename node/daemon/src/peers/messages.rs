@@ -270,7 +270,7 @@ mod tests {
         assert!(encode(&bootstrap).starts_with(b"\x02{\"found\":{\"cluster\":"));
         let earlier = r#"{"hello":{"node":1,"name":"a","zone":"","cluster":null,"you_were_replaced":false}}"#;
         let Ok(NodeReply::Hello(hello)) = serde_json::from_str(earlier) else { panic!("{earlier}") };
-        assert_eq!(hello.program, Program { version: String::new(), formats: 1, manual: None });
+        assert_eq!(hello.program, Program::default());
     }
 
     #[test]

@@ -56,21 +56,23 @@ pub(crate) struct Renewals {
 impl ShardHost {
     /// Returns the request limits of a collection, capped by the limits of this node.
     pub(crate) fn limits_of(&self, collection: &CollectionRecord) -> Limits {
-        let (spec, of_node) = (&collection.spec.limits, self.member.config.shard_limits());
+        let spec = &collection.spec.limits;
+        let mut limits = self.member.config.shard_limits();
         if collection.is_restoring() {
             // A backup may hold more than the limits allow, because lowering a limit keeps the existing values.
-            let quota = Quota { writes_per_second: spec.writes_per_second, ..Quota::default() };
-            return Limits { value_bytes: Limits::default().value_bytes, quota, ..of_node };
+            limits.quota = Quota { writes_per_second: spec.writes_per_second, ..Quota::default() };
+            limits.value_bytes = Limits::default().value_bytes;
+            return limits;
         }
-        let value_bytes =
-            spec.value_bytes.map_or(of_node.value_bytes, |size| size.bytes().min(of_node.value_bytes));
+        limits.value_bytes =
+            spec.value_bytes.map_or(limits.value_bytes, |size| size.bytes().min(limits.value_bytes));
         let memory = (collection.storage == Storage::Memory)
             .then(|| self.member.config.storage.data.max_bytes.bytes());
-        let quota = Quota {
+        limits.quota = Quota {
             objects: spec.objects.or_else(|| memory.map(|bytes| bytes / 2 / OBJECT_OVERHEAD_BYTES)),
             bytes: spec.bytes.map(Size::bytes).or_else(|| memory.map(|bytes| bytes / 2)),
             writes_per_second: spec.writes_per_second,
         };
-        Limits { value_bytes, quota, ..of_node }
+        limits
     }
 }

@@ -153,6 +153,7 @@ pub(super) fn default_partitions() -> u32 {
 /// An update of a collection. Omitted fields are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct CollectionUpdate {
     /// The name. If given, it must equal the current name.
     pub name: Option<String>,

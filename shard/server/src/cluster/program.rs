@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
 /// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, `partition_by`, series, data without a journal, and captured samples and mirrored writes in the log |
-/// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, and several runs in a level of tables |
+/// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, several runs in a level of tables, and clock steps in the log |
 pub const FORMATS: u32 = ONE_JOURNAL;
 
 /// The first [`FORMATS`] with combined rows.
@@ -29,10 +29,13 @@ pub const APPLICATION_COMMANDS: u32 = 5;
 pub const MARKED_LOCKS: u32 = 6;
 /// The first [`FORMATS`] in which the log of a node is the journal of all its replicas.
 pub const ONE_JOURNAL: u32 = 7;
+/// The first [`FORMATS`] with [`Upkeep::ClockStep`](crate::state::Upkeep::ClockStep).
+pub(crate) const RECORDED_STEPS: u32 = 7;
 
 /// The program that a node runs, as reported by the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Program {
     /// The release version; empty if the node does not report it.
     pub version: String,
@@ -55,6 +58,12 @@ impl Program {
     /// Returns the description of the running program.
     pub fn this() -> Self {
         Program { version: env!("CARGO_PKG_VERSION").to_owned(), formats: FORMATS, manual: None }
+    }
+
+    /// Replaces [`Program::manual`].
+    #[must_use]
+    pub fn with_manual(self, manual: Option<u32>) -> Self {
+        Program { manual, ..self }
     }
 
     /// Returns the newest format that the node can read.

@@ -89,6 +89,7 @@ impl ShardRecord {
 
 /// A collection with its placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct CollectionRecord {
     /// The spec given by the collection's creator.
     pub spec: CollectionSpec,

@@ -27,6 +27,7 @@ const REFUSERS_PER_SECOND: u32 = 16;
 
 /// Per-request limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Limits {
     /// Maximum payload size of a value, `limits.value_bytes`.
     pub value_bytes: u64,

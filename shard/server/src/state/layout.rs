@@ -73,6 +73,7 @@ pub(crate) enum RowFormat {
 
 /// The metadata of an object. It exists as long as the object does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Head {
     /// The revision of the object's last change.
     pub revision: u64,

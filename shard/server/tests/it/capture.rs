@@ -43,13 +43,15 @@ fn a_capture_waits_for_nodes_that_cannot_read_it() {
     let description: CollectionDescription =
         serde_json::from_str(r#"{"name": "fleet", "capture": [{"keys": "fleet/**"}]}"#).unwrap();
     let create = |formats| {
+        let mut program = Program::this();
+        program.formats = formats;
         let record = NodeRecord {
             id: NodeId(1),
             name: "older".into(),
             zone: String::new(),
             system_replica: ReplicaId(1),
             drained: false,
-            program: Program { formats, ..Program::this() },
+            program,
         };
         let map = ClusterMap {
             counters: Some(Revised { revision: 1, record: Counters::after_bootstrap(1) }),

@@ -99,20 +99,9 @@ fn records(collection: &CollectionName) -> ClusterMap {
         (record.id, Revised { revision: 1, record })
     });
     let replicas = MEMBERS.map(|(id, _)| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) }).into();
-    let record = CollectionRecord {
-        partition_by: Default::default(),
-        rewound: false,
-        origin: None,
-        standby: None,
-        backup: None,
-        storage: Default::default(),
-        spec: serde_json::from_str(r#"{"name": "x", "partitions": 1}"#).unwrap(),
-        incarnation: String::new(),
-        shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],
-        capture: Vec::new(),
-        restore: None,
-        repartition: None,
-    };
+    let record = r#"{"spec": {"name": "x", "partitions": 1}, "incarnation": "", "shards": []}"#;
+    let mut record: CollectionRecord = serde_json::from_str(record).unwrap();
+    record.shards.push(ShardRecord { group: DATA, founders: Vec::new(), replicas });
     ClusterMap {
         counters: Some(Revised { revision: 1, record: Counters::after_bootstrap(MEMBERS.len()) }),
         nodes: nodes.into(),

@@ -207,7 +207,8 @@ async fn a_long_list_arrives_complete_and_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_without_a_quorum_times_out_like_any_other_read() {
-    let limits = Limits { timeout: Duration::from_millis(100), ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.timeout = Duration::from_millis(100);
     let grid = Grid::start(Setup { limits, ..Setup::default() }).await;
     grid.replicas[0].state.set_mood(Mood::Hangs);
     assert_eq!(grid.one("odgm/users/0/**?end=1").await.code(), "TIMEOUT");

@@ -140,7 +140,8 @@ async fn invalid_commands_are_rejected_and_write_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_over_the_limit_is_too_large() {
-    let limits = Limits { value_bytes: 1000, ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.value_bytes = 1000;
     let grid = Grid::start(Setup { limits, ..Setup::default() }).await;
     let command = "odgm/@cmd/users/0/alice?op=put";
     assert_eq!(grid.command(command, vec![0; 1001]).await.code(), "TOO_LARGE");
@@ -205,7 +206,8 @@ async fn plain_puts_and_deletes_are_applied_without_a_reply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_plain_puts_write_nothing() {
-    let limits = Limits { value_bytes: 1000, ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.value_bytes = 1000;
     let grid = Grid::start(Setup { partitions: 4, limits, ..Setup::default() }).await;
     grid.replicas[3].state.apply(put("alice", b"kept"));
     grid.client.put("odgm/users/3/alice", vec![0; 1001]).await.unwrap();
