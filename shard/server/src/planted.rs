@@ -4,6 +4,7 @@
 
 /// A bug modeled on a real or narrowly avoided mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Bug {
     /// An append is reported durable when it is queued.
     AcknowledgeBeforeFsync,
@@ -101,11 +102,15 @@ pub enum Bug {
     LeaderKeepsItsTime,
     /// A restarted replica ignores the changes of its captured samples until its status shows that it follows.
     FollowByStatus,
+    /// The steps of log time are not in the log, so a restarted replica takes them for elapsed time.
+    UnrecordedSteps,
+    /// The waiters for a lock take a step of log time for elapsed time.
+    PlacesIgnoreSteps,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 48] = [
+    pub const ALL: [Bug; 50] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -154,6 +159,8 @@ impl Bug {
         Bug::FollowerKeepsItsTime,
         Bug::LeaderKeepsItsTime,
         Bug::FollowByStatus,
+        Bug::UnrecordedSteps,
+        Bug::PlacesIgnoreSteps,
     ];
 
     /// Returns the command-line name of the bug.
@@ -207,6 +214,8 @@ impl Bug {
             Bug::FollowerKeepsItsTime => "follower-keeps-its-time",
             Bug::LeaderKeepsItsTime => "leader-keeps-its-time",
             Bug::FollowByStatus => "follow-by-status",
+            Bug::UnrecordedSteps => "unrecorded-steps",
+            Bug::PlacesIgnoreSteps => "places-ignore-steps",
         }
     }
 

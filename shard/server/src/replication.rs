@@ -26,10 +26,11 @@ use tokio::sync::watch;
 use crate::Result;
 use crate::state::{Change, Command, ObjectView, Outcome, Position};
 
+pub use crate::state::ClockStep;
 pub use disk_budget::{Allowance, Room};
 pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
-pub use log_clock::{ClockStep, LogTime};
+pub use log_clock::LogTime;
 pub use queue::WriteOptions;
 
 /// The role of this replica in its shard, as far as it knows.
@@ -123,7 +124,7 @@ pub struct Replay {
     pub is_following: bool,
     /// The uptime at which it last installed a snapshot, whose changes no [`ChangeSink`] receives.
     pub snapshot_installed: Option<Duration>,
-    /// The log time of its data, NTP64.
+    /// Its estimate of the current log time, NTP64, which a wall clock that is ahead does not advance.
     pub log_time: u64,
 }
 
@@ -154,6 +155,9 @@ pub trait ShardState: Send + Sync + Debug {
 
     /// Returns the current log time, by which keys expire on this replica.
     fn log_time(&self) -> LogTime;
+
+    /// Allows the replica to use these formats, which all nodes can read.
+    fn allow_formats(&self, _formats: u32) {}
 
     /// Returns a receiver for changes of the role and log bounds.
     fn status(&self) -> watch::Receiver<ShardStatus>;

@@ -281,6 +281,7 @@ impl<R: Runtime> ObjectShard<R> {
     /// read. A format that is already in use stays in use.
     pub fn allow_formats(&self, formats: u32) {
         self.formats.store(formats, Ordering::Relaxed);
+        self.state.allow_formats(formats);
     }
 
     /// Proposes a handoff from an old partition.

@@ -40,8 +40,7 @@ pub use odgm_shard_protocol::model::{
 };
 pub(crate) use odgm_shard_protocol::model::{Origin, claim_key, handoff, outcome};
 
-pub(crate) use expiry::EarlierClock;
-pub use expiry::Horizon;
+pub use expiry::{ClockStep, Horizon};
 pub use history::HistoryBounds;
 pub use table::{Applied, Input, ObjectTable, Position};
 pub use view::{Head, ObjectView, ViewSource};

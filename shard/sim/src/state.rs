@@ -59,6 +59,10 @@ impl ShardState for WatchedState {
         self.shard.log_time()
     }
 
+    fn allow_formats(&self, formats: u32) {
+        self.shard.allow_formats(formats);
+    }
+
     fn status(&self) -> watch::Receiver<ShardStatus> {
         self.shard.status()
     }

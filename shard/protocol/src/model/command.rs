@@ -239,6 +239,13 @@ pub enum Upkeep {
         /// Whether fencing tokens are derived from the commit time, because revisions have restarted.
         timed_tokens: bool,
     },
+    /// Log time has jumped forward, although no time has elapsed. Requires that all nodes read `RECORDED_STEPS`.
+    ClockStep {
+        /// Log time before the step, NTP64.
+        from: u64,
+        /// Log time after the step.
+        to: u64,
+    },
 }
 
 /// A command as submitted by a client.

@@ -75,7 +75,7 @@ impl<R: Runtime> BasicShard<R> {
             ..ShardStatus::unknown()
         };
         let views = table.views();
-        let clock = Arc::new(LogClock::new(table.log_time(), R::uptime(), SLOWDOWN));
+        let clock = Arc::new(LogClock::new(table.log_time(), table.steps(), R::uptime(), SLOWDOWN));
         let (status_sender, status) = watch::channel(status);
         let (queue, commands) = queue::channel(options.inflight_bytes);
         let stop = CancellationToken::new();
@@ -128,11 +128,9 @@ impl Writer {
             let (commands, waiters): (Vec<_>, Vec<_>) =
                 batch.drain(..).map(|pending| (pending.command, pending.waiter)).unzip();
             match self.apply::<R>(commands, &mut window).await {
-                Ok(Applied { outcomes, changes }) => {
+                Ok(Applied { mut outcomes, changes }) => {
                     (self.sink)(changes);
-                    for (waiter, outcome) in waiters.into_iter().zip(outcomes.into_iter().flatten()) {
-                        waiter.answer(Ok(outcome));
-                    }
+                    queue::answer_all(waiters, outcomes.pop().unwrap_or_default());
                 }
                 Err(error) => {
                     tracing::error!(%error, "failed to write shard data; stopping the shard");
@@ -154,14 +152,15 @@ impl Writer {
 
     async fn apply<R: Runtime>(
         &mut self,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         window: &mut RidWindow<R::Instant>,
     ) -> Result<Applied> {
         let mut table = self.table.take().ok_or_else(stopped)?;
         let index = table.applied().map_or(1, |position| position.index + 1);
         let position = Position { term: 0, index };
         let (wall, uptime) = R::clocks();
-        let time = self.clock.read(wall, uptime);
+        let (time, steps) = self.clock.stamp(wall, uptime);
+        commands.splice(..0, steps);
         let batch = Batch { time, rid_window_ms: window.ms(R::Instant::now(), time), commands };
         let durability = self.options.durability;
         let (table, applied) = R::blocking(move || {
@@ -169,6 +168,7 @@ impl Writer {
             (table, applied)
         })
         .await;
+        self.clock.confirm(table.log_time(), table.steps());
         self.table = Some(table);
         if applied.is_ok() {
             self.status.send_modify(|status| status.applied = Some(position));
@@ -209,7 +209,11 @@ impl<R: Runtime> ShardState for BasicShard<R> {
 
     fn log_time(&self) -> LogTime {
         let (wall, uptime) = R::clocks();
-        self.clock.log_time(wall, uptime)
+        self.clock.log_time(wall, wall, uptime)
+    }
+
+    fn allow_formats(&self, formats: u32) {
+        self.clock.allow_formats(formats);
     }
 
     fn status(&self) -> watch::Receiver<ShardStatus> {

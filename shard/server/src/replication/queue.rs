@@ -167,3 +167,11 @@ pub(crate) fn size(command: &Command) -> usize {
     };
     body + COMMAND_BYTES
 }
+
+/// Answers the waiters of a batch. Its first outcomes may be those of clock steps, for which nobody waits.
+pub(super) fn answer_all(waiters: Vec<Waiter>, outcomes: Vec<Outcome>) {
+    let steps = outcomes.len().checked_sub(waiters.len()).expect("each command has an outcome");
+    for (waiter, outcome) in waiters.into_iter().zip(outcomes.into_iter().skip(steps)) {
+        waiter.answer(Ok(outcome));
+    }
+}

@@ -9,7 +9,6 @@
 //! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
 
 mod backlog;
-mod clock;
 pub(super) mod inbox;
 mod publishers;
 mod reads;

@@ -17,10 +17,14 @@ use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 use serde::{Deserialize, Serialize};
 
 use super::command::LockRequest;
+use super::expiry::{Horizon, read_steps};
 use super::layout;
+use super::visibility::Visibility;
+use crate::ntp::ntp64_ms;
+use crate::planted::{Bug, planted};
 use crate::{Error, Result};
 
-/// The bounds of all keys of this module.
+/// The bounds of all keys of this module, and of the clock steps.
 pub(super) const ALL_ROWS: (&[u8], &[u8]) = (b"c", b"d");
 /// The bounds of the keys of the locks that have waiters.
 pub(super) const LOCK_ROWS: (&[u8], &[u8]) = (b"cl", b"cm");
@@ -60,6 +64,15 @@ pub(super) struct Waiter {
     pub(super) until_unix_ms: u64,
 }
 
+impl Waiter {
+    pub(super) fn has_place(&self, now: &Horizon) -> bool {
+        let duration_ms = self.request.wait_ms.saturating_add(self.request.ttl_ms);
+        let queued = ntp64_ms(self.until_unix_ms.saturating_sub(duration_ms));
+        let ignores_steps = planted(Bug::PlacesIgnoreSteps) && now.may_have_passed(self.until_unix_ms);
+        !now.has_passed(queued, self.until_unix_ms) && !ignores_steps
+    }
+}
+
 impl Coordination {
     pub(super) fn read(view: &dyn DataView) -> Result<Self> {
         let row = view.get(Keyspace::Index, SUMMARY)?;
@@ -84,9 +97,12 @@ pub(super) fn has_unclaimed(view: &dyn DataView, now_ms: u64) -> Result<bool> {
     }
     let (from, to) =
         (Bound::Included(unclaimed_key(summary.oldest_unclaimed, "")), Bound::Excluded(UNCLAIMED_END));
+    let horizon = Some(Horizon { unix_ms: now_ms, steps: read_steps(view)? });
+    let visibility = Visibility { horizon, ..Visibility::default() };
     for row in view.scan(Keyspace::Index, from, to, Direction::Forward).take(STEP_OBJECTS) {
-        let head = layout::read_head(view, &parse_unclaimed_key(&row?.0)?.1)?;
-        if head.is_none_or(|head| !(1..=now_ms).contains(&head.expires_unix_ms)) {
+        let object = parse_unclaimed_key(&row?.0)?.1;
+        let Some(head) = layout::read_head_row(view, &object)? else { return Ok(true) };
+        if !visibility.object_has_expired(view, &object, &head)? {
             return Ok(true);
         }
     }

@@ -15,6 +15,7 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
 
 use super::counters::Counters;
 use super::deletion::RemovalBudget;
+use super::expiry::{Horizon, STEPS_ROW, decode_steps};
 use super::index::StoredSettings;
 use super::layout::Head;
 use super::overlay::Overlay;
@@ -206,6 +207,11 @@ impl Executor<'_, '_> {
             (Some(head), Some(_)) if head.expiring_entries == 0 => 0,
             (Some(_), Some(_)) => self.overlay.value(key)?.map_or(0, |stored| stored.expires_unix_ms),
         })
+    }
+
+    /// Returns the current time with the recorded steps.
+    fn horizon(&self) -> Result<Horizon> {
+        Ok(Horizon { unix_ms: self.now_ms, steps: decode_steps(self.overlay.index_row(&STEPS_ROW)?)? })
     }
 
     /// Converts a time to live to a deadline.

@@ -4,40 +4,69 @@
 //! clock is used here: a key is stored until a command applied by every replica deletes it. A reader passes a
 //! [`Horizon`] to hide the key sooner.
 
+use bytes::Bytes;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::{DataView, Keyspace, WriteBatch, expiry};
+use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Row};
+use crate::ntp::unix_ms;
 use crate::state::Due;
 use crate::{Error, Result};
 
-/// A point in log time. Keys with a deadline up to it have expired.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Horizon {
-    unix_ms: u64,
-    /// Earlier clocks, oldest first.
-    earlier: Vec<EarlierClock>,
+/// The row of `Index` with the recorded steps, oldest first.
+pub(super) const STEPS_ROW: Bytes = Bytes::from_static(b"ct");
+/// Number of steps that are remembered. Changing it requires a new format.
+const STEPS: usize = 16;
+
+/// A forward jump of log time without elapsed real time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockStep {
+    /// Log time before the step, NTP64.
+    pub from: u64,
+    /// Log time after the step, NTP64.
+    pub to: u64,
 }
 
-/// The clock for keys that were written before log time stepped forward.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EarlierClock {
-    /// Log time before the step, NTP64.
-    pub(crate) step_from: u64,
-    /// Log time after the step.
-    pub(crate) step_to_unix_ms: u64,
-    /// The time of the horizon on this clock.
+impl ClockStep {
+    pub(crate) fn length_ms(&self) -> u64 {
+        unix_ms(self.to.saturating_sub(self.from))
+    }
+
+    /// Returns whether a deadline was set after this step, given the commit time of its key. An increment keeps the
+    /// deadline of an earlier write. A commit time can be slightly ahead of log time, hence the midpoint.
+    pub(crate) fn precedes(&self, written: u64, deadline: u64) -> bool {
+        written > self.from.midpoint(self.to) && deadline > unix_ms(self.to)
+    }
+
+    /// Appends this step unless it is already covered, and forgets the oldest of too many.
+    pub(crate) fn append_to(self, steps: &mut Vec<Self>) {
+        if steps.last().is_none_or(|last| last.to <= self.from) {
+            steps.push(self);
+            steps.drain(..steps.len().saturating_sub(STEPS));
+        }
+    }
+}
+
+pub(super) fn decode_steps(row: Option<Bytes>) -> Result<Vec<ClockStep>> {
+    row.map_or_else(|| Ok(Vec::new()), |row| layout::decode_record("clock steps", &row))
+}
+
+pub(super) fn read_steps(view: &dyn DataView) -> Result<Vec<ClockStep>> {
+    decode_steps(view.get(Keyspace::Index, &STEPS_ROW)?)
+}
+
+/// A point in log time. A deadline has passed if log time would have reached it without the steps since it was set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Horizon {
     pub(crate) unix_ms: u64,
+    pub(crate) steps: Vec<ClockStep>,
 }
 
 impl Horizon {
     /// Creates a horizon at `unix_ms` for a clock that never stepped.
     pub fn at(unix_ms: u64) -> Self {
-        Horizon::after_steps(unix_ms, Vec::new())
-    }
-
-    pub(crate) fn after_steps(unix_ms: u64, earlier: Vec<EarlierClock>) -> Self {
-        Horizon { unix_ms, earlier }
+        Horizon { unix_ms, steps: Vec::new() }
     }
 
     /// Returns the time of the horizon on the current clock. No later deadline has passed.
@@ -51,11 +80,9 @@ impl Horizon {
 
     /// Returns whether a key has expired, given its commit time (NTP64) and its deadline.
     pub(crate) fn has_passed(&self, written: u64, deadline: u64) -> bool {
-        // An increment keeps the deadline of a value that was written before the step.
-        let is_before =
-            |clock: &&EarlierClock| written <= clock.step_from || deadline <= clock.step_to_unix_ms;
+        let later = self.steps.iter().skip_while(|step| step.precedes(written, deadline));
         self.may_have_passed(deadline)
-            && self.earlier.iter().find(is_before).is_none_or(|clock| deadline <= clock.unix_ms)
+            && later.map(ClockStep::length_ms).sum::<u64>() <= self.unix_ms - deadline
     }
 }
 

@@ -192,10 +192,11 @@ impl<'a> Overlay<'a> {
 
     /// Returns a row of a lock or work queue.
     pub(crate) fn index_row(&self, key: &Bytes) -> Result<Option<Bytes>> {
-        match self.index_rows.get(key) {
-            Some(changed) => Ok(changed.clone()),
-            None => Ok(self.view.get(Keyspace::Index, key)?),
-        }
+        self.changed_index_row(key).map_or_else(|| Ok(self.view.get(Keyspace::Index, key)?), Ok)
+    }
+
+    pub(super) fn changed_index_row(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        self.index_rows.get(key).cloned()
     }
 
     pub(crate) fn set_index_row(&mut self, key: Bytes, row: Option<Bytes>) {

@@ -43,6 +43,7 @@ pub(crate) fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Resu
         for row in view.scan(keyspace, Unbounded, Unbounded, Direction::Forward) {
             let (key, _) = row?;
             let is_kept = match keyspace {
+                Keyspace::Index if key == expiry::STEPS_ROW => true,
                 Keyspace::Index => KEPT.contains(&key[0]) || (keeps_outcomes && OUTCOMES.contains(&key[0])),
                 Keyspace::Meta => !key.starts_with(b"block/") && !key.starts_with(b"deletion/"),
                 _ => false,

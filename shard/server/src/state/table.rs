@@ -13,6 +13,7 @@ use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace,
 use super::coordination::Coordination;
 use super::counters::{self, Counters, read_counters};
 use super::executor::{Executor, REWRITTEN_BYTES};
+use super::expiry::{ClockStep, STEPS_ROW, decode_steps, read_steps};
 use super::history::{self, History};
 use super::index::{StoredSettings, read_settings};
 use super::overlay::Overlay;
@@ -64,6 +65,7 @@ pub struct ObjectTable {
     counters: Counters,
     membership: Option<Bytes>,
     settings: StoredSettings,
+    steps: Vec<ClockStep>,
     /// `None` after a call failed partway; the next call reloads it.
     derived: Option<Derived>,
 }
@@ -130,8 +132,9 @@ impl ObjectTable {
         let membership = view.get(Keyspace::Meta, layout::MEMBERSHIP)?;
         let settings = read_settings(view.as_ref())?;
         let derived = Some(Derived::load(view.as_ref(), &counters)?);
+        let steps = read_steps(view.as_ref())?;
         drop(view);
-        Ok(ObjectTable { storage, counters, membership, settings, derived })
+        Ok(ObjectTable { storage, counters, membership, settings, steps, derived })
     }
 
     /// Returns the last applied position.
@@ -147,6 +150,11 @@ impl ObjectTable {
     /// Returns the greatest time carried by any applied command, NTP64.
     pub fn log_time(&self) -> u64 {
         self.counters.log_time
+    }
+
+    /// Returns the recorded steps of log time, oldest first.
+    pub(crate) fn steps(&self) -> &[ClockStep] {
+        &self.steps
     }
 
     /// Returns the last assigned revision.
@@ -215,6 +223,7 @@ impl ObjectTable {
         let mut overlay = Overlay::new(view.as_ref(), recent).with_counters(&counters);
         let (membership, applied) =
             run(&mut overlay, &mut counters, &mut settings, &mut requests, &mut history, inputs, stop)?;
+        let steps = overlay.changed_index_row(&STEPS_ROW).map(decode_steps).transpose()?;
         let (mut batch, recent) = overlay.into_batch()?;
         requests.end_call();
         store_counters(&mut batch, &self.counters, &counters);
@@ -225,6 +234,7 @@ impl ObjectTable {
         self.storage.write(batch, durability)?;
         self.counters = counters;
         self.settings = settings;
+        self.steps = steps.unwrap_or_else(|| std::mem::take(&mut self.steps));
         self.derived = Some(Derived { requests, history, recent });
         self.membership = membership.or_else(|| self.membership.take());
         Ok(applied)

@@ -135,6 +135,15 @@ impl Fixture {
         self.run(Operation::Upkeep(Upkeep::Expire(due)));
     }
 
+    /// Sets the clock forward by an hour, and records the step twice, as two batches in flight do.
+    fn step_clock(&mut self) {
+        let from = self.time;
+        self.time += 3600 * SECOND;
+        for _ in 0..2 {
+            self.run(Operation::Upkeep(Upkeep::ClockStep { from, to: self.time }));
+        }
+    }
+
     fn text(&self, path: &str) -> Option<String> {
         let record = self.table.view().get(&key(path)).unwrap()?;
         Some(String::from_utf8(record.value.payload.to_vec()).unwrap())

@@ -94,7 +94,7 @@ impl<R: Runtime> MstShard<R> {
             .register(group, replica)
             .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
         let views = table.views();
-        let clock = LogClock::new(table.clock(), R::uptime(), SLOWDOWN);
+        let clock = LogClock::new(table.clock(), &[], R::uptime(), SLOWDOWN);
         let (status_sender, status) = watch::channel(ShardStatus::unknown());
         let (queue, commands) = queue::channel(options.writes.inflight_bytes);
         let context = Arc::new(MstContext {

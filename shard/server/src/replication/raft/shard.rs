@@ -306,7 +306,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
             is_following: is_following && !planted(Bug::FollowByStatus),
             has_caught_up: self.has_caught_up(),
             snapshot_installed,
-            log_time: self.state.log_time(),
+            log_time: self.liveness.clocks.log.estimate(R::clocks()).0,
         })
     }
 
@@ -318,15 +318,12 @@ impl<R: Runtime> ShardState for RaftShard<R> {
         self.state.view()
     }
 
-    /// Returns 0 until a leader knows the clocks of the other voters, so no key expires before then.
     fn log_time(&self) -> LogTime {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if !metrics.state.is_leader() {
-            return self.liveness.clocks.followed();
-        }
-        let voters = metrics.membership_config.membership().voter_ids();
-        self.liveness.clocks.log_time(metrics.id, voters).unwrap_or_default()
+        self.liveness.clocks.log_time(&self.raft.metrics().borrow_watched())
+    }
+
+    fn allow_formats(&self, formats: u32) {
+        self.liveness.clocks.log.allow_formats(formats);
     }
 
     fn status(&self) -> watch::Receiver<ShardStatus> {

@@ -71,7 +71,7 @@ async fn open<R: Runtime>(
         ReplicaState::open(snapshots, growth).map(Arc::new)
     })
     .await?;
-    let clocks = Arc::new(VoterClocks::<R>::new(state.log_time()));
+    let clocks = Arc::new(VoterClocks::<R>::new(&state.table()));
     let mut machine = StateMachine::new(state.clone(), sink, clocks.clone(), started);
     // With in-memory snapshots, a refill leaves only the data.
     let is_refilled =

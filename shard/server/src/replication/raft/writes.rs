@@ -25,7 +25,7 @@ use super::store::state_machine::Raft;
 use super::types::Types;
 use super::wire::encode::encode_batch;
 use crate::Error;
-use crate::replication::queue::{Pending, Waiter, stopped};
+use crate::replication::queue::{Pending, Waiter, answer_all, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
 use crate::state::{Batch, Command};
@@ -131,16 +131,17 @@ pub(crate) async fn propose<R: Runtime>(
         }
         match decision {
             Decision::Propose => match now(raft, &liveness.clocks) {
-                Time::Awaited if open => linger = Some(Box::pin(R::sleep(CLOCKS_INTERVAL))),
-                time => {
+                None if open => linger = Some(Box::pin(R::sleep(CLOCKS_INTERVAL))),
+                stamp => {
+                    let (time, steps) = stamp.unwrap_or_default();
                     linger = None;
-                    let window_ms = window.ms(R::Instant::now(), time.known());
-                    let (commands, waiters) = gather(&mut waiting, options);
+                    let window_ms = window.ms(R::Instant::now(), time);
+                    let (mut commands, waiters) = gather(&mut waiting, options);
                     if commands.is_empty() {
                         continue;
                     }
-                    let payload =
-                        encode_batch(&Batch { time: time.known(), rid_window_ms: window_ms, commands });
+                    commands.splice(..0, steps);
+                    let payload = encode_batch(&Batch { time, rid_window_ms: window_ms, commands });
                     let (responder, result) = OneshotResponder::new_pair();
                     match raft.client_write_ff(payload, Some(responder)).await {
                         Ok(()) => {
@@ -220,34 +221,13 @@ async fn next<R: Runtime>(
     .await
 }
 
-/// The log time for the next proposal.
-enum Time {
-    Known(u64),
-    /// Waiting for the other voters' clocks, which arrive with the replies to a leader's first entry. Without
-    /// them a command would get the previous command's time, and a ttl could expire before it began.
-    Awaited,
-    /// This replica is not the leader, so nothing will be proposed.
-    Unknown,
-}
-
-impl Time {
-    /// Returns the time if known, or else 0, which does not advance the log time.
-    fn known(&self) -> u64 {
-        match self {
-            Time::Known(time) => *time,
-            Time::Awaited | Time::Unknown => 0,
-        }
-    }
-}
-
-fn now<R: Runtime>(raft: &Raft<R>, clocks: &VoterClocks<R>) -> Time {
+/// Returns the time and the first commands of the next batch, or `None` while a leader waits for the replies to its
+/// first entry. Without them a command would get the previous command's time, and a ttl could expire before it began.
+/// Any other replica gets the time 0, and openraft refuses its batch.
+fn now<R: Runtime>(raft: &Raft<R>, clocks: &VoterClocks<R>) -> Option<(u64, Vec<Command>)> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    match clocks.time(metrics.id, metrics.membership_config.membership().voter_ids()) {
-        Some(time) => Time::Known(time),
-        None if metrics.state.is_leader() => Time::Awaited,
-        None => Time::Unknown,
-    }
+    if metrics.state.is_leader() { clocks.stamp(&metrics) } else { Some((0, Vec::new())) }
 }
 
 fn is_large(waiting: &VecDeque<Pending>) -> bool {
@@ -279,18 +259,7 @@ fn gather(waiting: &mut VecDeque<Pending>, options: &RaftShardOptions) -> (Vec<C
 fn answer<R: Runtime>(done: Option<Done<R>>) {
     let Some((waiting, result, _)) = done else { return };
     match result {
-        Some(Ok(response)) => {
-            let outcomes = response.data.0;
-            if outcomes.len() != waiting.len() {
-                let error = Error::Internal(
-                    "batch returned the wrong number of outcomes for its commands".to_owned(),
-                );
-                return fail(waiting, &error);
-            }
-            for (waiter, outcome) in waiting.into_iter().zip(outcomes) {
-                waiter.answer(Ok(outcome));
-            }
-        }
+        Some(Ok(response)) => answer_all(waiting, response.data.0),
         Some(Err(error)) => fail(waiting, &refusal(error)),
         None => fail(waiting, &stopped()),
     }

@@ -13,12 +13,12 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
-use super::clock::CommitClock;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
 use super::wildcard::Wildcard;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
+use crate::ntp::unix_us;
 use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, Replay, Role, ShardState, ShardStatus};
 use crate::runtime::ntp64;
@@ -32,6 +32,8 @@ const SAMPLE_OVERHEAD_BYTES: usize = 512;
 const CLOCK_TICK: u64 = 1 << 22;
 /// How far the times at which two replicas receive a sample are expected to differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
+/// A wall clock that is further ahead of log time cannot order samples.
+const CLOCK_AHEAD: Duration = Duration::from_millis(500);
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
@@ -72,7 +74,8 @@ pub(super) struct Received {
     /// The gets and the waiting commands, each with the last sample that arrived before it.
     pub(super) gets: Vec<(Number, Get)>,
     commands: Vec<(Number, Vec<ObjectKey>, oneshot::Sender<()>)>,
-    clock: CommitClock,
+    /// The latest commit time of a change.
+    committed: u64,
     /// The time of arrival of the last sample of a series.
     stamped: u64,
     swept: Duration,
@@ -206,7 +209,7 @@ impl CaptureInbox {
             DropReason::Unavailable.count(&self.counts, received.backlog.sweep(uptime, HOLD));
         }
         // Log time is ahead of a wall clock that is slow or was set back.
-        let log_time = received.clock.log_time(uptime).max(replay.log_time);
+        let log_time = received.committed.max(replay.log_time);
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
@@ -337,20 +340,22 @@ impl CaptureInbox {
             .filter(|change| change.time >= since || (has_followed && is_held(&change.key)))
             .collect::<Vec<_>>();
         if let Some(first) = recent.first().filter(|_| !is_serving) {
-            let before = received.clock.latest().max(first.time.saturating_sub(1));
+            let before = received.committed.max(first.time.saturating_sub(1));
             received.backlog.limit_wildcards(before);
             self.overflowed.store(0, Ordering::Relaxed);
             self.filled.notify_one();
         }
-        changes.iter().for_each(|change| received.clock.observe(change.time, now));
+        received.committed = changes.iter().map(|change| change.time).fold(received.committed, u64::max);
+        let is_wall_ahead = replay.has_caught_up && wall.saturating_sub(replay.log_time) > ntp64(CLOCK_AHEAD);
         for change in recent {
             let value = if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None };
             let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
+            let age = Duration::from_micros(unix_us(replay.log_time.saturating_sub(change.time)));
             let applied = AppliedChange {
                 key: held_key(&change.key),
                 origin: change.origin,
-                committed_by: (received.clock.committed_by(change.time, wall, now))
-                    .filter(|_| fingerprint.is_none() && role == Role::Following && replay.has_caught_up),
+                committed_by: (is_wall_ahead && fingerprint.is_none() && role == Role::Following)
+                    .then(|| now.saturating_sub(age)),
                 is_delete: value.is_none(),
                 fingerprint,
                 time: change.time,

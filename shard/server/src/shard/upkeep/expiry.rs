@@ -13,7 +13,7 @@ use crate::Result;
 use crate::replication::LogTime;
 use crate::runtime::Runtime;
 use crate::shard::deadline::EarliestDeadline;
-use crate::state::{Due, Upkeep};
+use crate::state::{ClockStep, Due, Upkeep};
 
 /// Maximum number of keys per command.
 const EXPIRE_KEYS: usize = 500;
@@ -28,11 +28,20 @@ pub(super) struct Expiry {
     /// The same bound for the keys of each clock created by a step, keyed by the log time after the step. It
     /// keeps a sweep from rereading the keys that wait for an earlier clock.
     swept_by_clock: BTreeMap<u64, u64>,
+    /// The last step of log time that a command is known to have followed.
+    last_step: Option<ClockStep>,
 }
 
 impl Expiry {
     pub(super) fn new(replica: Replica, encoder: Arc<ReplyEncoder>, earliest: Arc<EarliestDeadline>) -> Self {
-        Expiry { replica, encoder, earliest, swept_unix_ms: 0, swept_by_clock: BTreeMap::new() }
+        Expiry {
+            replica,
+            encoder,
+            earliest,
+            swept_unix_ms: 0,
+            swept_by_clock: BTreeMap::new(),
+            last_step: None,
+        }
     }
 
     /// Resets the record of handled deadlines, because other replicas served in the meantime.
@@ -53,10 +62,16 @@ impl Expiry {
         let time = self.replica.log_time();
         self.encoder.set_ahead(time.ahead_ms);
         let now = time.unix_ms;
+        let last_step = time.steps.last().copied();
         if let Some(noted) = self.earliest.take_due(now) {
             let next = self.sweep::<R>(Arc::new(time), noted).await?;
             self.swept_unix_ms = next.min(now);
             self.earliest.finish(next);
+        }
+        // A step enters the log with the next command, and an idle partition must not lose it in a restart.
+        if self.last_step != last_step && self.earliest.earliest().is_some() {
+            self.replica.propose::<R>(Upkeep::Expire(Vec::new())).await?;
+            self.last_step = last_step;
         }
         Ok(())
     }

@@ -122,12 +122,18 @@ impl Executor<'_, '_> {
             let oldest = &mut self.counters.coordination.oldest_unclaimed;
             *oldest = created_revision.min(*oldest);
             let deadline = self.overlay.head(&object)?.map_or(0, |head| head.expires_unix_ms);
-            if !(1..=self.now_ms).contains(&deadline) {
+            if !(1..=self.now_ms).contains(&deadline) || !self.has_expired(&object)? {
                 return Ok(Some(object));
             }
             from = [&key[..], &[0]].concat().into();
         }
         Ok(None)
+    }
+
+    fn has_expired(&mut self, object: &ObjectId) -> Result<bool> {
+        let now = self.horizon()?;
+        let value = self.overlay.summary(&ObjectKey { object: object.clone(), entry: None })?;
+        Ok(value.is_none_or(|value| now.has_passed(value.time, value.expires_unix_ms)))
     }
 
     /// Records the next of the objects that existed before the first claim. Returns whether all are recorded.

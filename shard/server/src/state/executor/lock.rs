@@ -90,7 +90,7 @@ impl Executor<'_, '_> {
             let mut waiting = queue.iter();
             for id in waiting.by_ref() {
                 let waiter = self.take_waiter(&object, *id)?;
-                if waiter.until_unix_ms > self.now_ms {
+                if waiter.has_place(&self.horizon()?) {
                     let done = self.grant(&waiter.request)?;
                     grants.push((waiter.request, done));
                     break;
@@ -163,9 +163,10 @@ impl Executor<'_, '_> {
         if self.waiter_refusal(request, queue.len()).is_none() {
             return Ok(None);
         }
+        let now = self.horizon()?;
         let mut remaining = Vec::with_capacity(queue.len());
         for id in queue.iter() {
-            if self.waiter(&request.object, *id)?.until_unix_ms > self.now_ms {
+            if self.waiter(&request.object, *id)?.has_place(&now) {
                 remaining.push(*id);
             } else {
                 self.take_waiter(&request.object, *id)?;

@@ -5,6 +5,7 @@ use odgm_storage::data::Keyspace;
 use super::{Executor, Tried};
 use crate::ntp::unix_ms;
 use crate::state::counters::Upgraded;
+use crate::state::expiry::{ClockStep, STEPS_ROW};
 use crate::state::layout::{self, RowFormat};
 use crate::state::numbers::Numbers;
 use crate::state::{Done, Due, Mode, Upkeep};
@@ -29,6 +30,11 @@ impl Executor<'_, '_> {
             Upkeep::Upgrade { share, timed_tokens } => {
                 self.counters.limits.get_or_insert_default().share = share;
                 self.upgrade(timed_tokens);
+            }
+            Upkeep::ClockStep { from, to } => {
+                let mut steps = self.horizon()?.steps;
+                ClockStep { from, to }.append_to(&mut steps);
+                self.overlay.set_index_row(STEPS_ROW, Some(layout::encode_record(&steps)));
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {

@@ -91,3 +91,15 @@ fn an_expiry_is_an_attempt_unless_the_value_was_replaced() {
         [Some("1".to_owned()), None]
     );
 }
+
+#[test]
+fn an_item_is_offered_for_its_ttl_across_a_recorded_clock_step() {
+    for (seconds, is_offered) in [(2, true), (3, false)] {
+        let mut fixture = Fixture::new();
+        fixture.run(put("a", "work"));
+        fixture.run(Operation::Touch { key: key("a"), ttl_ms: Some(3_000) });
+        fixture.step_clock();
+        fixture.time += seconds * super::SECOND;
+        assert_eq!(claim(&mut fixture).is_ok(), is_offered);
+    }
+}

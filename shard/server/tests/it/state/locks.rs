@@ -157,3 +157,15 @@ fn timed_tokens_grow_within_one_instant_and_across_lost_data() {
         }
     }
 }
+
+#[test]
+fn a_place_keeps_its_duration_across_a_recorded_clock_step() {
+    for (seconds, holder) in [(4, Some("b")), (5, None)] {
+        let mut fixture = Fixture::new();
+        lock(&mut fixture, "a").unwrap();
+        position(lock(&mut fixture, "b"));
+        fixture.step_clock();
+        fixture.pass(seconds);
+        assert_eq!(fixture.text("dock").as_deref(), holder);
+    }
+}

@@ -178,7 +178,7 @@ impl<R: Runtime> Liveness<R> {
             _ => RaftRole::NoLeader { is_voter },
         };
         if matches!(role, RaftRole::Follower { has_caught_up: true, .. }) {
-            self.clocks.catch_up();
+            self.clocks.log.catch_up();
         }
         let mut state = self.lock();
         state.members = members.clone();

@@ -11,13 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
+use openraft::RaftMetrics;
 use openraft_rt::Instant;
 
 use crate::planted::{Bug, planted};
 use crate::replication::log_clock::{LogClock, LogTime};
+use crate::replication::raft::types::{Types, position};
 use crate::replication::raft::wire::encode::Malformed;
 use crate::replication::raft::wire::message;
 use crate::runtime::{Runtime, ntp64};
+use crate::state::{Command, ObjectTable};
 
 /// How far a leader's clock may differ from the majority.
 const TOLERANCE: Duration = Duration::from_secs(1);
@@ -28,13 +31,13 @@ const SLOWDOWN: u32 = 1024;
 /// The log clock, and the last reading of each peer's clock with the local monotonic time of its receipt.
 pub(crate) struct VoterClocks<R: Runtime> {
     heard: Mutex<BTreeMap<u64, (u64, R::Instant)>>,
-    log: LogClock,
+    pub(crate) log: LogClock,
 }
 
 impl<R: Runtime> VoterClocks<R> {
-    /// Creates the clocks for a replica whose data has this log time.
-    pub(crate) fn new(log_time: u64) -> Self {
-        VoterClocks { heard: Mutex::default(), log: LogClock::new(log_time, R::uptime(), SLOWDOWN) }
+    pub(crate) fn new(table: &ObjectTable) -> Self {
+        let log = LogClock::new(table.log_time(), table.steps(), R::uptime(), SLOWDOWN);
+        VoterClocks { heard: Mutex::default(), log }
     }
 
     /// Records the clock that prefixes the response to a request sent at `sent`, and returns the rest of the
@@ -58,59 +61,39 @@ impl<R: Runtime> VoterClocks<R> {
         }
     }
 
-    /// See [`LogClock::align`].
-    pub(crate) fn align(&self, log_time: u64, term: Option<u64>) {
-        let (wall, uptime) = R::clocks();
-        if !planted(Bug::FollowerKeepsItsTime) {
-            self.log.align(log_time, term, wall, uptime);
+    /// Returns the log time of a leader, or else an estimate.
+    pub(crate) fn log_time(&self, metrics: &RaftMetrics<Types<R>>) -> LogTime {
+        if let Some((wall, (local, uptime))) = self.consult(metrics) {
+            return self.log.log_time(wall, local, uptime);
         }
+        let (time, steps) = self.log.estimate(R::clocks());
+        LogTime { steps, ..LogTime::steady(time) }
     }
 
-    /// See [`LogClock::catch_up`].
-    pub(crate) fn catch_up(&self) {
-        self.log.catch_up();
+    /// See [`LogClock::stamp`].
+    pub(crate) fn stamp(&self, metrics: &RaftMetrics<Types<R>>) -> Option<(u64, Vec<Command>)> {
+        self.consult(metrics).map(|(wall, (_, uptime))| self.log.stamp(wall, uptime))
     }
 
-    /// Records the log time of an applied entry.
-    pub(crate) fn applied(&self, log_time: u64) {
-        let (wall, uptime) = R::clocks();
-        self.log.follow(log_time, wall, uptime);
-    }
-
-    /// Returns the log time for a leader, or `None` until enough voters have been heard from.
-    pub(crate) fn log_time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<LogTime> {
-        let (wall, uptime) = self.consult(own, voters)?;
-        Some(self.log.log_time(wall, uptime))
-    }
-
-    /// Returns the log time for a replica that is not the leader.
-    pub(crate) fn followed(&self) -> LogTime {
-        let (wall, uptime) = R::clocks();
-        self.log.followed(wall, uptime)
-    }
-
-    /// Returns the time for a command, NTP64: log time without its steps.
-    pub(crate) fn time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
-        let (wall, uptime) = self.consult(own, voters)?;
-        Some(self.log.read(wall, uptime))
-    }
-
-    /// Returns the local wall-clock time, or that of a majority of the voters if it is far ahead, and the uptime.
-    /// If the local clock is far behind the majority, advances log time to theirs.
-    fn consult(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<(u64, Duration)> {
+    /// Returns the authoritative wall clock and the local clocks, if this replica leads, has applied the times of
+    /// its predecessors, and has heard a majority.
+    fn consult(&self, metrics: &RaftMetrics<Types<R>>) -> Option<(u64, (u64, Duration))> {
+        if !metrics.state.is_leader() || position(metrics.last_applied.as_ref()?).term != metrics.current_term
+        {
+            return None;
+        }
+        let heard = self.lock();
         // In this order, a stall of the thread cannot make the other clocks appear to be ahead.
-        let (heard, now, (wall, uptime)) = (self.lock(), R::Instant::now(), R::clocks());
+        let now = R::Instant::now();
+        let (wall, uptime) = R::clocks();
         let shows = |voter: u64| {
-            if voter == own {
+            if voter == metrics.id {
                 return wall;
             }
             heard.get(&voter).map_or(0, |(then, at)| then.saturating_add(ntp64(now - *at)))
         };
-        let reached = reached(voters.map(shows).collect())?;
-        if reached.saturating_sub(wall) > ntp64(TOLERANCE) && !planted(Bug::LeaderKeepsItsTime) {
-            self.log.follow(reached, wall, uptime);
-        }
-        Some((capped(wall, reached), uptime))
+        let voters = metrics.membership_config.membership().voter_ids();
+        Some((limited(wall, voters.map(shows).collect())?, (wall, uptime)))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, R::Instant)>> {
@@ -118,15 +101,13 @@ impl<R: Runtime> VoterClocks<R> {
     }
 }
 
-/// Returns the time that a majority of the clocks has reached. An unknown clock is 0.
-fn reached(mut clocks: Vec<u64>) -> Option<u64> {
+/// Returns `wall` if it is near the time that a majority of the clocks has reached, and otherwise that time. An
+/// unknown clock is 0.
+fn limited(wall: u64, mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable_by(|one, other| other.cmp(one));
-    clocks.get(clocks.len() / 2).copied().filter(|reached| *reached > 0)
-}
-
-/// A clock beyond the tolerance does not count at all, or its step would shorten every TTL by the tolerance.
-fn capped(wall: u64, reached: u64) -> u64 {
-    if wall.saturating_sub(reached) > ntp64(TOLERANCE) { reached } else { wall }
+    let reached = clocks.get(clocks.len() / 2).copied().filter(|reached| *reached > 0)?;
+    let is_near = wall.abs_diff(reached) <= ntp64(TOLERANCE);
+    Some(if is_near || (wall < reached && planted(Bug::LeaderKeepsItsTime)) { wall } else { reached })
 }
 
 #[cfg(test)]
@@ -134,10 +115,6 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1 << 32;
-
-    fn limited(wall: u64, clocks: Vec<u64>) -> Option<u64> {
-        Some(capped(wall, reached(clocks)?))
-    }
 
     #[test]
     fn a_clock_that_jumps_ahead_is_held_back_by_the_majority() {
@@ -147,8 +124,8 @@ mod tests {
     }
 
     #[test]
-    fn clock_that_is_behind_is_not_adjusted() {
-        assert_eq!(limited(90 * SECOND, vec![90 * SECOND, 100 * SECOND, 99 * SECOND]), Some(90 * SECOND));
+    fn a_clock_that_is_far_behind_is_replaced_by_the_majority() {
+        assert_eq!(limited(90 * SECOND, vec![90 * SECOND, 100 * SECOND, 99 * SECOND]), Some(99 * SECOND));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, RwLock};
 use std::time::Duration;
 
@@ -52,7 +51,6 @@ pub(crate) struct ReplicaState {
     views: RwLock<ViewSource>,
     /// The position visible in the views, cached so that reading it does not wait for a batch to be applied.
     applied: Mutex<Option<Position>>,
-    log_time: AtomicU64,
     /// The uptime at which a snapshot was last installed.
     pub(crate) installed: Mutex<Option<Duration>>,
     pub(crate) snapshots: Arc<SnapshotSet>,
@@ -68,7 +66,7 @@ impl ReplicaState {
     pub(crate) fn open(snapshots: Arc<SnapshotSet>, growth: Growth) -> crate::Result<Self> {
         let table = ObjectTable::open(snapshots.data())?;
         let views = RwLock::new(table.views());
-        let (applied, log_time) = (Mutex::new(table.applied()), AtomicU64::new(table.log_time()));
+        let applied = Mutex::new(table.applied());
         let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
         quarantine.load(&*snapshots.data())?;
         let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
@@ -76,7 +74,6 @@ impl ReplicaState {
             table,
             views,
             applied,
-            log_time,
             installed: Mutex::default(),
             snapshots,
             growth,
@@ -98,11 +95,6 @@ impl ReplicaState {
         *self.applied.lock().unpoisoned()
     }
 
-    /// Returns the log time of the applied state (NTP64).
-    pub(crate) fn log_time(&self) -> u64 {
-        self.log_time.load(Ordering::Relaxed)
-    }
-
     /// Applies a prefix of the inputs and removes it from the queue.
     fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
         let mut table = self.table();
@@ -117,12 +109,11 @@ impl ReplicaState {
 
     fn set_applied(&self, table: &ObjectTable) {
         let applied = table.applied();
-        self.log_time.store(table.log_time(), Ordering::Relaxed);
         *self.applied.lock().unpoisoned() = applied;
         self.unapplied.release_through(applied);
     }
 
-    fn table(&self) -> MutexGuard<'_, ObjectTable> {
+    pub(crate) fn table(&self) -> MutexGuard<'_, ObjectTable> {
         self.table.lock().unpoisoned()
     }
 
@@ -175,7 +166,6 @@ impl<R: Runtime> StateMachine<R> {
         let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
         while responders.len() > 0 {
             let (state, undecoded) = (self.state.clone(), std::mem::take(&mut entries));
-            let before = state.log_time();
             let applied;
             (applied, inputs) = R::in_place(move || {
                 for entry in undecoded {
@@ -184,10 +174,10 @@ impl<R: Runtime> StateMachine<R> {
                 Ok::<_, io::Error>((state.apply(&mut inputs).map_err(io_error)?, inputs))
             })
             .await?;
-            if !is_own && self.state.log_time() > before {
-                self.clocks.align(self.state.log_time(), Some(term));
+            match self.state.table() {
+                table if is_own => self.clocks.log.confirm(table.log_time(), table.steps()),
+                table => self.clocks.log.follow(table.log_time(), table.steps(), Some(term), R::clocks()),
             }
-            self.clocks.applied(self.state.log_time());
             if applied.outcomes.len() + inputs.len() != responders.len() {
                 return Err(io::Error::other(
                     "state machine returned the wrong number of outcomes for its entries",
@@ -291,7 +281,6 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, handle: SnapshotHandle) -> io::Result<()> {
         let (state, expected, now) = (self.state.clone(), meta.last_log_id, self.started.elapsed());
-        let before = state.log_time();
         let installed = R::blocking(move || {
             handle.install(&state.snapshots.data()).map_err(io_error)?;
             if planted(Bug::ForgetRequestIds) {
@@ -308,10 +297,8 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
             Ok(())
         })
         .await;
-        if self.state.log_time() > before {
-            self.clocks.align(self.state.log_time(), None);
-        }
-        self.clocks.applied(self.state.log_time());
+        let table = self.state.table();
+        self.clocks.log.follow(table.log_time(), table.steps(), None, R::clocks());
         *self.state.installed.lock().unpoisoned() = Some(R::uptime());
         installed
     }

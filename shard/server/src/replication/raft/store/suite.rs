@@ -88,7 +88,8 @@ impl StoreBuilder<Types<Rt>, Log<Rt>, StateMachine<Rt>, Guard> for Builder {
             .unwrap(),
         );
         let state = Arc::new(ReplicaState::open(set, Growth::new(u64::MAX, u64::MAX)).unwrap());
-        let (clocks, started) = (Arc::new(VoterClocks::new(0)), <Rt as AsyncRuntime>::Instant::now());
+        let (clocks, started) =
+            (Arc::new(VoterClocks::new(&state.table())), <Rt as AsyncRuntime>::Instant::now());
         let machine = StateMachine::<Rt>::new(state, Arc::new(|_| {}), clocks, started);
         // The suite purges logs whose entries were never applied.
         let restorable = DurablePosition::default();
