@@ -259,7 +259,7 @@ impl Cluster {
 
     /// Sets the wall clock offset of a node, in nanoseconds, whether or not its process is running.
     pub(crate) fn set_clock(&self, id: u64, offset: i64) {
-        self.around.oracle.see(Spot { node: id, group: 0 }, Seen::ClockSet);
+        self.around.oracle.see(Spot { node: id, group: 0 }, Seen::ClockSet { offset });
         let mut state = self.lock();
         let node = state.nodes.get_mut(&id).expect("the node exists");
         node.wall_offset = offset;

@@ -10,6 +10,7 @@ use odgm_storage::log::LogPosition;
 
 use super::clock_faults::ClockFaults;
 use super::coordination::Observation;
+use super::coverage::Counter;
 use super::history::{Answer, Operation};
 
 /// The location of a replica.
@@ -124,6 +125,11 @@ pub(crate) enum Seen {
     LockRequested {
         ticket: String,
     },
+    /// The last successful request for the lock with this token was sent at this time.
+    Leased {
+        token: u64,
+        sent: Duration,
+    },
     /// A lock request was refused with a place in the queue, which is promised until `until`.
     LockQueued {
         lock: String,
@@ -140,7 +146,8 @@ pub(crate) enum Seen {
     /// A client read a captured key whose value it knew.
     ReadCaptured {
         object: String,
-        expected: Option<String>,
+        /// Two values if the last samples may be lost.
+        expected: BTreeSet<Option<String>>,
         found: Option<String>,
     },
     /// A client is about to give up its place.
@@ -151,6 +158,8 @@ pub(crate) enum Seen {
     Stuck {
         what: String,
     },
+    /// A healthy, connected majority has served a client while the other nodes were faulty.
+    Served,
     /// A healthy, connected majority has not served a client for this long.
     Unserved {
         waited: Duration,
@@ -159,8 +168,10 @@ pub(crate) enum Seen {
     Published {
         values: BTreeSet<String>,
     },
-    /// The wall clock of a node was set.
-    ClockSet,
+    /// The wall clock of a node was set to this offset, in nanoseconds.
+    ClockSet {
+        offset: i64,
+    },
     /// The process exited although no fault was injected into it.
     Failed {
         reason: String,
@@ -205,6 +216,7 @@ pub(crate) struct Facts {
     /// What the clients of each group observed of locks, work queues and merges.
     pub(crate) observations: BTreeMap<u64, Vec<Observation>>,
     pub(crate) clocks: ClockFaults,
+    pub(crate) coverage: Counter,
 }
 
 impl Facts {
@@ -224,9 +236,31 @@ impl Facts {
 
     /// Records an observation at a replica.
     pub(super) fn learn(&mut self, at: Spot, seen: Seen) {
+        if let Some(change) = self.new_changes(at, &seen).0.last() {
+            self.clocks.committed(at.group, change.time);
+        }
         match &seen {
-            Seen::Started { .. } | Seen::Opened => self.clocks.started(at.node, at.group),
-            Seen::ClockSet => return self.clocks.stepped(),
+            Seen::Started { replica, vote, .. } => {
+                self.clocks.started(at);
+                // A leader that restarts may continue its term.
+                if vote.is_some_and(|vote| vote.committed && vote.leader_id.voted_for == *replica) {
+                    self.clocks.elected(at);
+                }
+            }
+            Seen::Opened => {
+                self.clocks.started(at);
+                self.clocks.elected(at);
+            }
+            Seen::Voted { vote }
+                if vote.committed
+                    && self.replicas.get(&at).is_some_and(|it| it.replica == vote.leader_id.voted_for) =>
+            {
+                self.clocks.elected(at);
+            }
+            Seen::Changed { changes } => {
+                changes.last().into_iter().for_each(|last| self.clocks.applied(at, last.time))
+            }
+            Seen::ClockSet { offset } => return self.clocks.set(at.node, *offset),
             _ => {}
         }
         let replica = self.replicas.entry(at).or_default();

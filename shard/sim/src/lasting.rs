@@ -61,8 +61,9 @@ pub(super) async fn run(cluster: &Arc<Cluster>) {
         groups.iter().map(|clients| SimulatedRuntime::timeout(BOUND, write_and_read(clients, first))),
     )
     .await;
-    for (group, _) in (1..).zip(served).filter(|(_, served)| served.is_err()) {
-        cluster.around.oracle.see(Spot { node: 0, group }, Seen::Unserved { waited: BOUND });
+    for (group, served) in (1..).zip(served) {
+        let seen = if served.is_ok() { Seen::Served } else { Seen::Unserved { waited: BOUND } };
+        cluster.around.oracle.see(Spot { node: 0, group }, seen);
     }
     cluster.heal();
 }

@@ -11,8 +11,10 @@ mod captures;
 mod client;
 mod clock_faults;
 mod cluster;
+#[doc(hidden)]
 pub mod coordination;
 mod coordinator;
+mod coverage;
 mod damage;
 mod data;
 mod disk;
@@ -21,12 +23,14 @@ mod facts;
 mod fault_kind;
 mod faults;
 mod files;
+#[doc(hidden)]
 pub mod history;
 mod host;
 mod invariant;
 mod lasting;
 mod lease_faults;
 mod life;
+#[doc(hidden)]
 pub mod linearize;
 mod log;
 mod node;
@@ -99,6 +103,7 @@ pub fn run_with(plan: &Plan, scenario: Option<Scenario>, verbose: bool) -> Repor
         fired: fired.faults,
         commits: oracle.with_facts(|facts| facts.changes),
         observations: oracle.with_facts(|facts| coordination::count(facts.observations.values().flatten())),
+        coverage: oracle.coverage(plan),
         trace: oracle.take_trace(),
     }
 }

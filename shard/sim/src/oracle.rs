@@ -10,7 +10,7 @@ use std::time::Duration;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::oneshot;
 
-use super::clock_faults::ClockFaults;
+use super::coverage::{Coverage, Coverages};
 use super::facts::{Facts, Seen, Spot};
 use super::invariant::{self, Invariant};
 use super::plan::Plan;
@@ -46,7 +46,7 @@ pub(crate) struct Oracle {
 
 struct Inner {
     facts: Facts,
-    invariants: Vec<Box<dyn Invariant>>,
+    invariants: Vec<(Box<dyn Invariant>, Coverage)>,
     violation: Option<Violation>,
     trace: VecDeque<String>,
     /// Faults that wait for the next vote of a node.
@@ -62,8 +62,9 @@ impl fmt::Debug for Oracle {
 impl Oracle {
     pub(crate) fn new(plan: &Plan, verbose: bool) -> Self {
         let copies = usize::try_from(plan.nodes).unwrap_or(usize::MAX);
-        let facts = Facts { copies, clocks: ClockFaults::of(plan), ..Facts::default() };
-        let invariants = invariant::all();
+        let facts = Facts { copies, ..Facts::default() };
+        let invariants =
+            invariant::all().into_iter().map(|invariant| (invariant, Coverage::default())).collect();
         let inner = Inner {
             facts,
             invariants,
@@ -87,8 +88,10 @@ impl Oracle {
         }
         if inner.violation.is_none() {
             let Inner { facts, invariants, violation, .. } = &mut *inner;
-            for invariant in invariants {
-                if let Err(what) = invariant.see(facts, at, &seen) {
+            for (invariant, coverage) in invariants {
+                let verdict = invariant.see(facts, at, &seen);
+                *coverage += facts.coverage.take();
+                if let Err(what) = verdict {
                     let (name, source) = (invariant.name(), invariant.source());
                     let after = world::now();
                     *violation =
@@ -125,15 +128,23 @@ impl Oracle {
     pub(crate) fn end(&self) {
         let mut inner = self.lock();
         let Inner { facts, invariants, violation, .. } = &mut *inner;
-        for invariant in invariants {
+        for (invariant, coverage) in invariants {
             if violation.is_some() {
                 break;
             }
-            if let Err(what) = invariant.end(facts) {
+            let verdict = invariant.end(facts);
+            *coverage += facts.coverage.take();
+            if let Err(what) = verdict {
                 let (name, source) = (invariant.name(), invariant.source());
                 *violation = Some(Violation { invariant: name, source, what, after: world::now() });
             }
         }
+    }
+
+    pub(crate) fn coverage(&self, plan: &Plan) -> Coverages {
+        let inner = self.lock();
+        let named = inner.invariants.iter().map(|(invariant, cases)| (invariant.name(), cases));
+        named.filter_map(|(name, cases)| Some((name, cases.of_run(name, plan)?))).collect()
     }
 
     pub(crate) fn violation(&self) -> Option<Violation> {

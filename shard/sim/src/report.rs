@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use super::coverage::Coverages;
 use super::fault_kind::Kind;
 use super::oracle::Violation;
 
 /// The report of one run.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Report {
     /// The seed of the run.
     pub seed: u64,
@@ -28,10 +30,12 @@ pub struct Report {
     pub observations: BTreeMap<&'static str, u64>,
     /// The last lines of the trace, if requested.
     pub trace: Vec<String>,
+    pub(crate) coverage: Coverages,
 }
 
 /// Totals over many runs.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct Totals {
     /// Number of runs.
     pub seeds: u64,
@@ -45,6 +49,7 @@ pub struct Totals {
     pub observations: BTreeMap<&'static str, u64>,
     /// The seed and violation of each failed run.
     pub failures: Vec<(u64, Violation)>,
+    coverage: Coverages,
 }
 
 impl Totals {
@@ -59,6 +64,7 @@ impl Totals {
         for (name, count) in &report.observations {
             *self.observations.entry(name).or_default() += count;
         }
+        self.cover(&report.coverage);
         self.failures.extend(report.violation.clone().map(|violation| (report.seed, violation)));
     }
 
@@ -73,7 +79,20 @@ impl Totals {
         for (name, count) in other.observations {
             *self.observations.entry(name).or_default() += count;
         }
+        self.cover(&other.coverage);
         self.failures.extend(other.failures);
+    }
+
+    fn cover(&mut self, coverages: &Coverages) {
+        for (name, coverage) in coverages {
+            *self.coverage.entry(name).or_default() += *coverage;
+        }
+    }
+
+    /// Returns the invariants that were in force in too few runs, or that exempted too many cases. The minimums are for
+    /// the plans of consecutive seeds.
+    pub fn weak_invariants(&self) -> Vec<&'static str> {
+        self.coverage.iter().filter(|(_, coverage)| coverage.is_too_low()).map(|(name, _)| *name).collect()
     }
 
     /// Returns the fault kinds that were never injected and thus remain untested.
@@ -92,6 +111,11 @@ impl fmt::Display for Totals {
         for kind in Kind::ALL {
             let name = format!("{kind:?}");
             writeln!(f, "  {name:<20} {:>9}", self.fired.get(&kind).copied().unwrap_or(0))?;
+        }
+        writeln!(f, "  invariant                       runs  in force   minimum     cases    exempt")?;
+        for (name, it) in &self.coverage {
+            let columns = [it.runs, it.in_force, it.required_runs(), it.cases, it.exempt];
+            writeln!(f, "  {name:<26}{}", columns.map(|number| format!("{number:>10}")).concat())?;
         }
         for (seed, violation) in &self.failures {
             writeln!(f, "seed {seed}: {violation}")?;

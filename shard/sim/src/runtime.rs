@@ -20,7 +20,7 @@ use super::life::{self, Life};
 use super::world;
 
 /// Start time of every simulation: 2026-01-01, in seconds since the Unix epoch.
-const START_UNIX_SECS: u64 = 1_767_225_600;
+pub(crate) const START_UNIX_SECS: u64 = 1_767_225_600;
 const MILLION: u64 = 1_000_000;
 /// Offset of the clocks, so that a timeout can be subtracted from an early instant.
 const DAY: Duration = Duration::from_secs(86_400);

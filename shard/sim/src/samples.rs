@@ -98,12 +98,14 @@ impl Sampler {
                 None => _ = transfers::transfer(&cluster, 1, &mut publish).await,
             }
             (0..3).for_each(|_| publish());
-            SimulatedRuntime::sleep(CALM).await;
-            // A node that restarts and succeeds itself has not received the last samples (docs/reference/known-issues.md).
-            if killed.is_some() && killed == cluster.serving(1).map(|(node, _)| node) {
-                self.expected.retain(|object, state| before.get(object) == Some(state));
+            let calm = world::now() + CALM;
+            while cluster.serving(1).is_none() && world::now() < calm {
+                SimulatedRuntime::sleep(Duration::from_millis(10)).await;
             }
-            self.check().await;
+            // A node that restarts and succeeds itself has not received the last samples (docs/reference/known-issues.md).
+            let succeeds_itself = killed.is_some() && killed == cluster.serving(1).map(|(node, _)| node);
+            SimulatedRuntime::sleep(calm.saturating_sub(world::now())).await;
+            self.check_or(if succeeds_itself { &before } else { &self.expected }).await;
         }
     }
 
@@ -162,10 +164,16 @@ impl Sampler {
     }
 
     async fn check(&self) {
-        for (object, expected) in &self.expected {
+        self.check_or(&self.expected).await;
+    }
+
+    /// Checks that each key has its last value, or the one in `earlier`.
+    async fn check_or(&self, earlier: &BTreeMap<String, State>) {
+        for (object, last) in &self.expected {
             let Some(found) = self.read(object).await else { continue };
-            let seen =
-                Seen::ReadCaptured { object: object.clone(), expected: expected.map(str::to_owned), found };
+            let states = [*last, earlier.get(object).copied().flatten()];
+            let expected = states.map(|state| state.map(str::to_owned)).into();
+            let seen = Seen::ReadCaptured { object: object.clone(), expected, found };
             self.client.cluster.around.oracle.see(Spot { node: 0, group: 1 }, seen);
         }
     }

@@ -73,11 +73,7 @@ async fn witness(node: usize, mut connection: Connection, service: Service, shar
         sleep(PAUSE).await;
         let Some(client) = connection.client().await else { continue };
         let (locks, sent) = (client.collection(LOCKS).unwrap(), Instant::now());
-        // A step of the nodes' clocks expires this key together with the locks.
-        let is_renewed = locks.touch(&name, Some(TTL)).await.is_ok();
-        if !is_renewed {
-            drop(locks.put(&name, "").ttl(TTL).await);
-        }
+        let is_renewed = locks.put(&name, "").ttl(TTL).await.is_ok();
         let (from, to) = &mut service.lock().unpoisoned()[node];
         if !is_renewed || to.elapsed() > MAX_GAP {
             *from = Instant::now();

@@ -203,6 +203,11 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
         println!("never struck: {silent:?}");
         return ExitCode::from(1);
     }
+    let weak = totals.weak_invariants();
+    if bug.is_none() && arguments.faults.is_empty() && !weak.is_empty() {
+        println!("too rarely in force: {weak:?}");
+        return ExitCode::from(1);
+    }
     // With an injected bug, the run succeeds if the bug was detected.
     let good = totals.failures.is_empty() == bug.is_none();
     if good { ExitCode::SUCCESS } else { ExitCode::from(1) }

@@ -19,8 +19,8 @@ struct Grant {
     ttl: Duration,
     called: Duration,
     granted: Duration,
-    /// The end of the lease: `ttl` after the last successful request was sent.
-    until: Duration,
+    /// When the last successful request was sent. The lease ends `ttl` later.
+    sent: Duration,
 }
 
 impl Coordinator {
@@ -37,11 +37,11 @@ impl Coordinator {
             // A retry gets the first outcome, so the lease counts from the first attempt.
             let sent = world::now();
             match self.command(&grant.lock, &renewal, None).await {
-                Reply::Done(_) => grant.until = sent + grant.ttl,
+                Reply::Done(_) => grant.sent = sent,
                 Reply::Refused(_) | Reply::Unknown => break,
             }
         }
-        if world::one_in(8) { self.record_grant(&grant) } else { self.release(grant).await }
+        if world::one_in(8) { self.record_grant(&grant, Duration::MAX) } else { self.release(grant).await }
     }
 
     /// Acquires and releases every lock, which outlasts all holders and waiters that have vanished.
@@ -84,14 +84,7 @@ impl Coordinator {
             match self.attempt(&Request { wait, ..Request::command(&lock, parameters, holder) }).await {
                 Reply::Done(sample) => {
                     let token = text_of(&sample.payload.unwrap_or_default()).parse().unwrap_or(0);
-                    return Some(Grant {
-                        lock,
-                        token,
-                        ttl,
-                        called,
-                        granted: world::now(),
-                        until: sent + ttl,
-                    });
+                    return Some(Grant { lock, token, ttl, called, granted: world::now(), sent });
                 }
                 _ if wait.is_zero() => return None,
                 Reply::Refused(refused) if refused.code == Code::Locked => {
@@ -107,14 +100,15 @@ impl Coordinator {
         }
     }
 
-    async fn release(&mut self, mut grant: Grant) {
-        grant.until = grant.until.min(world::now());
-        self.record_grant(&grant);
+    async fn release(&mut self, grant: Grant) {
+        self.record_grant(&grant, world::now());
         self.command(&grant.lock, &format!("op=delete;if_created={}", grant.token), None).await;
     }
 
-    fn record_grant(&self, grant: &Grant) {
-        let [called, granted, until] = [grant.called, grant.granted, grant.until].map(nanos);
+    fn record_grant(&self, grant: &Grant, released: Duration) {
+        self.see(Seen::Leased { token: grant.token, sent: grant.sent });
+        let [called, granted, until] =
+            [grant.called, grant.granted, released.min(grant.sent + grant.ttl)].map(nanos);
         let (lock, client, token) = (grant.lock.clone(), self.number, grant.token);
         self.see(Seen::Observed(Observation::Held(Held { lock, client, token, called, granted, until })));
     }

@@ -34,6 +34,7 @@ impl Invariant for Acknowledged {
             }
             _ => return Ok(()),
         };
+        facts.coverage.check();
         let change = facts.ledger.get(&at.group).and_then(|ledger| ledger.get(&revision));
         let Some(change) = change else {
             return Err(format!(

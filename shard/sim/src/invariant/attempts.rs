@@ -40,6 +40,7 @@ impl Invariant for Attempts {
     }
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::ClaimAnswered { attempt: Some(_), .. }));
         if let Seen::ClaimAnswered { worker, attempt, after } = seen
             && let Some((revision, expected)) = self.claims.get(worker)
             && attempt.map_or(revision <= after, |attempt| attempt != *expected)

@@ -20,7 +20,11 @@ impl Invariant for Availability {
         "docs/concepts/guarantees.md, Failures"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(
+            seen,
+            Seen::Unanswered { reachable: true, .. } | Seen::Answered { .. } | Seen::Stamped { .. }
+        ));
         match seen {
             Seen::Unanswered { object, waited, reachable: true } if *waited >= MAX_UNANSWERED => {
                 Err(format!("no reply for {object} within {waited:?} although a replica served it"))

@@ -15,7 +15,8 @@ impl Invariant for Barrier {
         "Raft §6.4; docs/concepts/guarantees.md, Reads"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::BarrierPassed { committed: Some(_), .. }));
         match seen {
             Seen::BarrierPassed { committed, applied } if applied < committed => Err(format!(
                 "read barrier passed with {applied:?} applied, but {committed:?} was committed before it began"

@@ -51,6 +51,7 @@ impl Invariant for Claims {
                     drop(objects.insert(created, None))
                 }
                 (Some(_), ChangeKind::Put(value)) => {
+                    facts.coverage.check();
                     let claim = &value.payload;
                     let before = objects.insert(created, Some(claim.clone()));
                     let older = objects.range(..created).find(|(older, claim)| {

@@ -35,6 +35,7 @@ impl Invariant for CommittedStays {
             }
             Seen::Appended { entries } => {
                 for (index, entry) in entries {
+                    facts.coverage.check();
                     // An entry of a later term at this index would be a second commit.
                     if committed.get(index).is_some_and(|term| entry.term > *term) {
                         return Err(format!(

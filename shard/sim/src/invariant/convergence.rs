@@ -35,6 +35,7 @@ impl Invariant for Convergence {
             groups.entry(spot.group).or_default().push((*spot, *state));
         }
         for states in groups.into_values() {
+            facts.coverage.check();
             if states.len() < facts.copies {
                 return Err(format!("only {} of {} replicas recovered", states.len(), facts.copies));
             }

@@ -20,6 +20,7 @@ impl Invariant for DurableStays {
         let Some(before) = facts.replicas.get(&at) else { return Ok(()) };
         let from = purged.map_or(0, |purged| purged.index + 1);
         for (index, term) in before.durable.range(from..) {
+            facts.coverage.check();
             let found = entries.get(index).map(|entry| entry.term);
             if found != Some(*term) {
                 return Err(format!(

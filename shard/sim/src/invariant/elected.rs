@@ -34,6 +34,7 @@ impl Invariant for DurablyElected {
                 if !elected {
                     return Ok(());
                 }
+                facts.coverage.check();
                 let from = (at.group, term, leader, 0);
                 let votes = self.votes.range(from..=(at.group, term, leader, u64::MAX)).count();
                 // The first leader of a group appoints itself by bootstrapping the group.

@@ -20,11 +20,12 @@ impl Invariant for ElectionSafety {
         "Raft §5.2"
     }
 
-    fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Voted { vote } = seen else { return Ok(()) };
         if !vote.committed {
             return Ok(());
         }
+        facts.coverage.check();
         let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
         let first = *self.leaders.entry((at.group, term)).or_insert(leader);
         if first == leader {

@@ -26,6 +26,7 @@ impl Invariant for Events {
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Event { revision, object, value, .. } = seen else { return Ok(()) };
+        facts.coverage.check();
         let event = (object.clone(), value.clone());
         if let Some(change) = facts.ledger.get(&at.group).and_then(|ledger| ledger.get(revision)) {
             let committed = match &change.kind {

@@ -24,7 +24,7 @@ impl Invariant for ExactlyOnce {
         "docs/reference/protocol.md, Request ids"
     }
 
-    fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Changed { changes } = seen else { return Ok(()) };
         for change in changes {
             let ChangeKind::Put(value) = &change.kind else { continue };
@@ -33,6 +33,7 @@ impl Invariant for ExactlyOnce {
             if !text.starts_with('c') {
                 continue;
             }
+            facts.coverage.check();
             let first = *self.revisions.entry((at.group, text.clone())).or_insert(change.revision);
             if first != change.revision {
                 return Err(format!("{text} was put at revision {first} and again at {}", change.revision));

@@ -15,7 +15,8 @@ impl Invariant for NoFailure {
         "docs/reference/errors.md, Exit codes"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::Started { .. } | Seen::Opened));
         match seen {
             Seen::Failed { reason } => Err(reason.clone()),
             _ => Ok(()),

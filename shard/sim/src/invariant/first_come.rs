@@ -7,6 +7,7 @@ use odgm_shard_protocol::object::Value;
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
+use crate::clock_faults::Allowance;
 use crate::facts::{Facts, Seen, Spot};
 use crate::history::text_of;
 use crate::world;
@@ -27,13 +28,20 @@ pub(super) struct FirstCome {
 #[derive(Debug)]
 struct Place {
     lock: String,
+    group: u64,
     since: Duration,
+    /// When the request that promised `until` was sent.
+    sent: Duration,
     until: Duration,
 }
 
 impl Place {
+    fn allowance(&self, facts: &Facts) -> Allowance {
+        facts.clocks.allowance(self.group, self.sent, world::now())
+    }
+
     fn is_kept(&self, facts: &Facts) -> bool {
-        facts.clocks.early_loss_of_place().is_some_and(|early| world::now() + early < self.until)
+        world::now() + self.allowance(facts).early < self.until
     }
 }
 
@@ -55,7 +63,10 @@ impl Invariant for FirstCome {
             {
                 let kept = self.places.get(ticket).filter(|place| place.is_kept(facts));
                 let since = kept.map_or_else(world::now, |place| place.since);
-                self.places.insert(ticket.clone(), Place { lock: lock.clone(), since, until: *until });
+                self.places.insert(
+                    ticket.clone(),
+                    Place { lock: lock.clone(), group: at.group, since, sent: *sent, until: *until },
+                );
             }
             _ => {}
         }
@@ -69,10 +80,16 @@ impl Invariant for FirstCome {
             let (lock, ticket) = (change.key.object.as_str(), text_of(ticket));
             self.leave(&ticket);
             let requested = self.requested.get(&ticket).copied().unwrap_or_default();
-            let is_ahead =
-                |place: &Place| place.lock == lock && place.since < requested && place.is_kept(facts);
-            if let Some((waiter, place)) = self.places.iter().find(|(_, place)| is_ahead(place)) {
-                return Err(format!("{ticket}, first sent at {requested:?}, overtook {waiter} at {place:?}"));
+            for (waiter, place) in
+                self.places.iter().filter(|(_, it)| it.lock == lock && world::now() < it.until)
+            {
+                let is_kept = place.is_kept(facts);
+                facts.coverage.check_unless(!is_kept);
+                if is_kept && place.since < requested {
+                    return Err(format!(
+                        "{ticket}, first sent at {requested:?}, overtook {waiter} at {place:?}"
+                    ));
+                }
             }
         }
         Ok(())

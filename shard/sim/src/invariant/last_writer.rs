@@ -55,8 +55,9 @@ impl Invariant for LastWriter {
         Ok(())
     }
 
-    fn end(&mut self, _: &Facts) -> Result<(), String> {
+    fn end(&mut self, facts: &Facts) -> Result<(), String> {
         for ((group, name), object) in &self.objects {
+            facts.coverage.check_if(object.read.is_some());
             let wrong = match &object.read {
                 Some(Some((value, _))) if !object.values.contains(value) => "value was never written",
                 Some(Some((_, time))) if object.acknowledged > Some(*time) => {

@@ -18,6 +18,7 @@ impl Invariant for LeaderAppendOnly {
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Truncated { keep } = seen else { return Ok(()) };
         let Some(replica) = facts.replicas.get(&at) else { return Ok(()) };
+        facts.coverage.check();
         let leads =
             replica.vote.is_some_and(|vote| vote.committed && vote.leader_id.voted_for == replica.replica);
         let from = keep.map_or(0, |keep| keep + 1);

@@ -24,6 +24,7 @@ impl Invariant for LeaderCompleteness {
         let from = replica.purged.map_or(0, |purged| purged + 1);
         let committed = facts.committed.get(&at.group).into_iter().flat_map(|terms| terms.range(from..));
         for (index, term) in committed.filter(|(_, term)| **term < vote.leader_id.term) {
+            facts.coverage.check();
             let held = replica.entries.get(index).map(|entry| entry.term);
             if held != Some(*term) {
                 return Err(format!(

@@ -2,6 +2,7 @@
 //! request was sent. Two holders therefore never rely on it at once.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use odgm_shard_server::state::ChangeKind;
 
@@ -13,8 +14,10 @@ use crate::world;
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    /// By group and first revision: the latest time at which the lease of a deleted object may end.
+    /// By group and first revision: when an object was deleted.
     deleted: BTreeMap<(u64, u64), u64>,
+    /// By group and token: when the last successful request was sent.
+    sent: BTreeMap<(u64, u64), Duration>,
 }
 
 impl Invariant for Leases {
@@ -29,8 +32,10 @@ impl Invariant for Leases {
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         for change in facts.new_changes(at, seen).0.iter().filter(|change| change.kind == ChangeKind::Delete)
         {
-            let latest = facts.clocks.early_expiry().map_or(u64::MAX, |early| nanos(world::now() + early));
-            self.deleted.insert((at.group, change.created_revision), latest);
+            self.deleted.insert((at.group, change.created_revision), nanos(world::now()));
+        }
+        if let Seen::Leased { token, sent } = seen {
+            self.sent.insert((at.group, *token), *sent);
         }
         Ok(())
     }
@@ -40,13 +45,16 @@ impl Invariant for Leases {
             let mut leases = Vec::new();
             for observation in history {
                 let Observation::Held(held) = observation else { continue };
-                if let Some(latest) = self.deleted.get(&(*group, held.token)).filter(|end| held.until > **end)
-                {
-                    return Err(format!("{held:?} was deleted {} ns too early", held.until - latest));
+                let lock = (*group, held.token);
+                let deleted = self.deleted.get(&lock).map_or(held.until, |deleted| held.until.min(*deleted));
+                let allowance =
+                    facts.clocks.allowance(*group, self.sent[&lock], Duration::from_nanos(deleted));
+                facts.coverage.check_unless(allowance.is_exception);
+                let until = held.until.saturating_sub(nanos(allowance.early));
+                if deleted < until {
+                    return Err(format!("{held:?} was deleted at {deleted}, beyond {allowance:?}"));
                 }
                 // The clients' view also covers deletions that a replica did not report.
-                let until =
-                    facts.clocks.early_expiry().map_or(0, |early| held.until.saturating_sub(nanos(early)));
                 leases.push(Observation::Held(Held { until, ..held.clone() }));
             }
             if let Some(overlap) = coordination::leases(&leases).into_iter().next() {

@@ -57,6 +57,7 @@ impl Invariant for Linearizable {
             if let Some(ledger) = facts.ledger.get(group) {
                 decide(history, object, ledger);
             }
+            facts.coverage.check();
             match check(history) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => {

@@ -27,6 +27,7 @@ impl Invariant for LocalReads {
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::ReadLocally { operation } = seen else { return Ok(()) };
         let Answer::Value { value, revision } = &operation.answer else { return Ok(()) };
+        facts.coverage.check();
         let known = facts.ledger.get(&at.group).and_then(|ledger| ledger.get(revision));
         match known.map(|change| &change.kind) {
             Some(ChangeKind::Put(put)) if text_of(&put.payload) == *value => Ok(()),

@@ -28,6 +28,7 @@ impl Invariant for LogMatching {
             facts.replicas.get(&at)?.entries.get(&index).map(|entry| entry.term)
         });
         for (index, Stored { term, hash }) in entries {
+            facts.coverage.check();
             let known = self.entries.entry((at.group, *index, *term)).or_insert((*hash, before));
             known.1 = known.1.or(before);
             if known.0 != *hash || (before.is_some() && known.1 != before) {

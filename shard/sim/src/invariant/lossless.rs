@@ -20,6 +20,7 @@ impl Invariant for LosslessTransfer {
 
     fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Published { values } = seen else { return Ok(()) };
+        facts.coverage.check();
         let mut lost = values.clone();
         for change in facts.ledger.values().flat_map(|ledger| ledger.values()) {
             if let ChangeKind::Put(value) = &change.kind {

@@ -15,7 +15,8 @@ impl Invariant for MajorityServes {
         "docs/concepts/guarantees.md, Failures"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::Served));
         match seen {
             Seen::Unserved { waited } => {
                 Err(format!("a healthy majority served no write and read within {waited:?}"))

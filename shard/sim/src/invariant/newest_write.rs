@@ -15,12 +15,13 @@ impl Invariant for NewestWriteWins {
         "docs/build/capture.md, Guarantees"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
-        match seen {
-            Seen::ReadCaptured { object, expected, found } if found != expected => {
-                Err(format!("{object} is {found:?} instead of {expected:?}"))
-            }
-            _ => Ok(()),
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        let Seen::ReadCaptured { object, expected, found } = seen else { return Ok(()) };
+        facts.coverage.check_unless(expected.len() > 1);
+        if expected.contains(found) {
+            Ok(())
+        } else {
+            Err(format!("{object} is {found:?} instead of {expected:?}"))
         }
     }
 }

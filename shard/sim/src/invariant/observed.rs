@@ -4,15 +4,32 @@ use super::Invariant;
 use crate::coordination::{self, Observation};
 use crate::facts::{Facts, Seen, Spot};
 
-pub(super) const TOKENS: Observed = Observed { name: "tokens grow", check: coordination::tokens };
-pub(super) const FINISHED_ONCE: Observed =
-    Observed { name: "finished once", check: coordination::finished_once };
-pub(super) const NONE_LOST: Observed = Observed { name: "no item lost", check: coordination::none_lost };
-pub(super) const MERGES: Observed = Observed { name: "no merged field lost", check: coordination::merges };
+pub(super) const TOKENS: Observed = Observed {
+    name: "tokens grow",
+    check: coordination::tokens,
+    needs: |seen| matches!(seen, Observation::Held(_)),
+};
+pub(super) const FINISHED_ONCE: Observed = Observed {
+    name: "finished once",
+    check: coordination::finished_once,
+    needs: |seen| matches!(seen, Observation::Finished(_)),
+};
+pub(super) const NONE_LOST: Observed = Observed {
+    name: "no item lost",
+    check: coordination::none_lost,
+    needs: |seen| matches!(seen, Observation::Drained),
+};
+pub(super) const MERGES: Observed = Observed {
+    name: "no merged field lost",
+    check: coordination::merges,
+    needs: |seen| matches!(seen, Observation::Read { .. }),
+};
 
 pub(super) struct Observed {
     name: &'static str,
     check: fn(&[Observation]) -> Vec<String>,
+    /// Selects the observations without which the check cannot fail.
+    needs: fn(&Observation) -> bool,
 }
 
 impl Invariant for Observed {
@@ -24,7 +41,8 @@ impl Invariant for Observed {
         "docs/concepts/guarantees.md, Locks and work queues"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, _: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::Observed(seen) if (self.needs)(seen)));
         Ok(())
     }
 

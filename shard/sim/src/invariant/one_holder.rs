@@ -38,6 +38,7 @@ impl Invariant for OneHolder {
                 self.holders.remove(lock);
                 continue;
             };
+            facts.coverage.check();
             if let Some(holder) =
                 self.holders.insert(lock.clone(), ticket.clone()).filter(|old| old != ticket)
             {

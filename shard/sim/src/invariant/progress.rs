@@ -16,7 +16,8 @@ impl Invariant for Progress {
         "docs/concepts/guarantees.md, Locks and work queues"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::Settled { .. }));
         match seen {
             Seen::Stuck { what } => Err(format!("{what} after the faults had healed")),
             _ => Ok(()),

@@ -2,7 +2,7 @@
 
 use crate::facts::{Facts, Seen, Spot};
 
-/// A property that must always hold.
+/// A property that must always hold. It counts each case that it judges in [`Facts::coverage`].
 pub(crate) trait Invariant: Send {
     /// Returns the name of the invariant.
     fn name(&self) -> &'static str;

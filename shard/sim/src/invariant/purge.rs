@@ -15,8 +15,9 @@ impl Invariant for PurgeBound {
         "ARCHITECTURE.md, Invariants; Raft §7"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Purged { upto, restorable } = seen else { return Ok(()) };
+        facts.coverage.check();
         if restorable.is_some_and(|restorable| upto.index <= restorable) {
             return Ok(());
         }

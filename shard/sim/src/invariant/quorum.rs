@@ -34,6 +34,7 @@ impl Invariant for DurableOnQuorum {
         if facts.committed_upto(at.group).is_some_and(|upto| position.index <= upto) {
             return Ok(());
         }
+        facts.coverage.check();
         let holds = |spot: &Spot| {
             self.held.contains(&(at.group, position.index, position.term, spot.node))
                 || facts.replicas[spot].holds_durably(position.index, position.term)

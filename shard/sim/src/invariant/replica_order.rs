@@ -30,12 +30,13 @@ impl Invariant for ReplicaOrder {
         "docs/reference/protocol.md, Kinds of collections"
     }
 
-    fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         match seen {
             Seen::Wiped => drop(self.last.remove(&at)),
             Seen::Opened => self.last.entry(at).or_default().reopened = true,
             Seen::Diverged { changes } => {
                 for change in changes {
+                    facts.coverage.check();
                     let last = self.last.entry(at).or_default();
                     let follows = match last.reopened {
                         true => change.revision > last.revision,

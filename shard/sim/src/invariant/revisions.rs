@@ -41,6 +41,7 @@ impl Invariant for Revisions {
             Seen::Changed { changes } => {
                 let ledger = facts.ledger.get(&at.group);
                 for change in changes {
+                    facts.coverage.check();
                     let before = self.last.insert(at, change.revision);
                     // A change that came with a snapshot, or is reported after its batch, is already in the
                     // ledger.

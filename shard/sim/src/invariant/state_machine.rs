@@ -22,6 +22,7 @@ impl Invariant for StateMachineSafety {
 
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         let Seen::Applied { position, state, .. } = seen else { return Ok(()) };
+        facts.coverage.check();
         let committed = facts.committed.get(&at.group).and_then(|terms| terms.get(&position.index));
         if let Some(term) = committed.filter(|term| **term != position.term) {
             return Err(format!("applied {position:?} where term {term} was applied before"));

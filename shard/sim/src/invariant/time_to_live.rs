@@ -17,7 +17,8 @@ impl Invariant for TimeToLive {
         "docs/concepts/guarantees.md, Time to live"
     }
 
-    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+    fn see(&mut self, facts: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        facts.coverage.check_if(matches!(seen, Seen::Lasted { .. }));
         match seen {
             Seen::Lasted { written: Answer::Done { .. }, read: Answer::Absent } => Ok(()),
             Seen::Lasted { written: Answer::Done { .. }, read } => {

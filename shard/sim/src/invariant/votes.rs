@@ -23,6 +23,7 @@ impl Invariant for Votes {
             _ => return Ok(()),
         };
         let Some(before) = before else { return Ok(()) };
+        facts.coverage.check();
         let Some(vote) = vote else { return Err(format!("vote {before} was lost")) };
         if vote.leader_id.term < before.leader_id.term {
             return Err(format!("term decreased from {before} to {vote}"));

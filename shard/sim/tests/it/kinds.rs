@@ -32,6 +32,7 @@ fn run_all(kind: Replication, seeds: u64) -> Totals {
     eprintln!("{kind:?}: {totals}");
     assert_eq!(totals.failures, [], "{kind:?}");
     assert!(totals.commits > 10 * seeds, "{kind:?}: the clients changed next to nothing");
+    assert_eq!(totals.weak_invariants(), [""; 0], "too rarely in force");
     totals
 }
 

@@ -5,6 +5,7 @@ mod kinds;
 mod observations;
 mod planted;
 mod regressions;
+mod search;
 mod seeds;
 
 #[global_allocator]

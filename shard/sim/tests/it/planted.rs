@@ -4,14 +4,9 @@ use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::planted::Bug;
 use odgm_shard_sim::{Kind, Plan, Workload};
 
-use crate::regressions::finds_among as search;
+use crate::search::search;
 
-/// Number of seeds tried after the recorded one. A change to the simulated code changes what a seed does, and
-/// the rarest bug shows up in one seed out of a hundred.
-const DRIFT: u64 = 1_000;
-
-/// Asserts that the bug violates the invariant at its recorded seed or, if the code has changed since, at a seed
-/// shortly after it, and that the same seed passes without the bug.
+/// Searches the plans that the seeds generate. `seed` is the hint.
 #[track_caller]
 fn finds(bug: Bug, seed: u64, invariant: &str) {
     finds_in(Replication::Raft, bug, seed, invariant);
@@ -30,15 +25,15 @@ fn finds_by(fault: Kind, bug: Bug, seed: u64) {
 
 #[track_caller]
 fn finds_among(kind: Replication, bug: Bug, seed: u64, invariant: &str, suits: impl Fn(&Plan) -> bool) {
-    let plans = (seed..=seed + DRIFT).map(|seed| Plan::of_kind(kind, seed)).filter(suits);
-    search(bug, plans, None, &[invariant]);
+    let plans = (1..).map(|seed| Plan::of_kind(kind, seed)).filter(suits);
+    search(bug, plans, seed, None, &[invariant]);
 }
 
 /// Variant for a bug in locks, work queues or merges.
 #[track_caller]
 fn finds_in_coordination(bug: Bug, seed: u64, invariant: &str) {
     let plan = |seed| Plan { workload: Workload::Coordination, ..Plan::of(seed, None) };
-    search(bug, (seed..=seed + DRIFT).map(plan), None, &[invariant]);
+    search(bug, (1..).map(plan), seed, None, &[invariant]);
 }
 
 #[test]
@@ -179,4 +174,26 @@ fn a_retry_without_a_delay_is_detected() {
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
     finds_in_coordination(Bug::ForgetLostClaim, 53, "attempts");
+}
+
+/// Searches the plans of locks and queues in which clocks are set.
+#[track_caller]
+fn finds_by_clocks(bug: Bug, seed: u64, invariant: &str) {
+    let plans = (1..).map(|seed| Plan { workload: Workload::Coordination, ..Plan::of(seed, None) });
+    search(bug, plans.filter(|plan| plan.faults.contains(&Kind::ClockSet)), seed, None, &[invariant]);
+}
+
+#[test]
+fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
+    finds_by_clocks(Bug::FollowerKeepsItsTime, 5, "leases");
+}
+
+#[test]
+fn a_clock_step_that_a_restart_forgets_is_detected() {
+    finds_by_clocks(Bug::UnrecordedSteps, 5, "leases");
+}
+
+#[test]
+fn a_clock_step_that_costs_a_waiter_its_place_is_detected() {
+    finds_by_clocks(Bug::PlacesIgnoreSteps, 5, "first come, first served");
 }

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use odgm_shard_server::cluster::Replication::{self, Eventual, Mst, Raft};
 use odgm_shard_server::planted::Bug;
-use odgm_shard_sim::{Kind, Plan, Scenario, run_with};
+use odgm_shard_sim::{Kind, Plan, Scenario};
 
-/// Searches from `first`, the seed that found the bug last.
+use crate::search::search;
+
 #[track_caller]
-fn finds(bug: Bug, kind: Replication, faults: &[Kind], first: u64, invariant: &str) {
-    finds_among(bug, plans(kind, faults, first), None, &[invariant]);
+fn finds(bug: Bug, kind: Replication, faults: &[Kind], hint: u64, invariant: &str) {
+    search(bug, plans(kind, faults), hint, None, &[invariant]);
 }
 
-fn plans(kind: Replication, faults: &[Kind], first: u64) -> impl Iterator<Item = Plan> {
-    (first..first + 1_000).map(move |seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) })
+fn plans(kind: Replication, faults: &[Kind]) -> impl Iterator<Item = Plan> {
+    (1..).map(move |seed| Plan { faults: faults.to_vec(), ..Plan::of_kind(kind, seed) })
 }
 
 #[track_caller]
@@ -25,24 +26,7 @@ fn scripted(bug: Bug, kind: Replication, scenario: Scenario, invariant: &str) {
         shards: 1,
         ..Plan::of_kind(kind, seed)
     });
-    finds_among(bug, plans, Some(scenario), &[invariant]);
-}
-
-#[track_caller]
-pub(crate) fn finds_among(
-    bug: Bug,
-    mut plans: impl Iterator<Item = Plan>,
-    scenario: Option<Scenario>,
-    any_of: &[&str],
-) {
-    let found = plans.find(|plan| {
-        let violation = run_with(&Plan { bug: Some(bug), ..plan.clone() }, scenario, false).violation;
-        violation
-            .inspect(|found| eprintln!("{}: seed {}: {found}", bug.name(), plan.seed))
-            .is_some_and(|found| any_of.contains(&found.invariant))
-    });
-    let plan = found.unwrap_or_else(|| panic!("{} is not found", bug.name()));
-    assert_eq!(run_with(&plan, scenario, false).violation, None, "seed {} without the bug", plan.seed);
+    search(bug, plans, 1, Some(scenario), &[invariant]);
 }
 
 #[test]
@@ -97,13 +81,13 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
     let faults =
         [Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume, Kind::Loss, Kind::Reordering];
     // The race needs a purge while a stream is being restarted, so both are frequent.
-    let plans = plans(Raft, &faults, 11).map(|mut plan| {
+    let plans = plans(Raft, &faults).map(|mut plan| {
         (plan.raft.snapshot_entries, plan.raft.keep_entries) = (2, 1);
         Plan { pace: Duration::from_millis(80), ..plan }
     });
     // In a debug build, openraft asserts that the entries are consecutive.
     let invariants = ["no failure without a fault", "convergence"];
-    finds_among(Bug::AppendAcrossPurge, plans, None, &invariants);
+    search(Bug::AppendAcrossPurge, plans, 11, None, &invariants);
 }
 
 #[test]
@@ -133,13 +117,13 @@ fn the_writes_of_a_rebuilt_replica_reach_the_others_although_its_clock_is_behind
 
 #[test]
 fn a_rebuilt_replica_asks_again_for_its_promise() {
-    let plans = (43..=300).map(|seed| Plan {
+    let plans = (1..).map(|seed| Plan {
         faults: vec![Kind::Latency],
         nodes: 2,
         shards: 1,
         ..Plan::of_kind(Mst, seed)
     });
-    finds_among(Bug::RecallOnce, plans, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
+    search(Bug::RecallOnce, plans, 43, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
 }
 
 #[test]
@@ -159,18 +143,18 @@ fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
 
 #[test]
 fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
-    for (bug, scenario, first) in [
+    for (bug, scenario, hint) in [
         (Bug::SamplesByWallClock, Scenario::LateSampleWithAFastClock, 1),
         (Bug::SamplesByWallClock, Scenario::SnapshotWithAFastClock, 1),
         (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 30),
     ] {
-        let plans = (first..first + 200).map(|seed| Plan {
+        let plans = (1..).map(|seed| Plan {
             faults: vec![Kind::SlowTransfer],
             nodes: 3,
             shards: 1,
             ..Plan::of(seed, None)
         });
-        finds_among(bug, plans, Some(scenario), &["the newest write wins"]);
+        search(bug, plans, hint, Some(scenario), &["the newest write wins"]);
     }
 }
 

@@ -54,6 +54,9 @@ fn every_invariant_holds_for_all_seeds() {
     let totals = totals.into_inner().unwrap();
     eprintln!("{totals}");
     assert_eq!(totals.failures.is_empty(), bug.is_none(), "{} seeds failed", totals.failures.len());
+    if bug.is_none() && kinds.is_empty() {
+        assert_eq!(totals.weak_invariants(), [""; 0], "too rarely in force");
+    }
     if count >= 200 && bug.is_none() && kinds.is_empty() {
         assert_eq!(totals.silent_kinds(), [], "kinds of faults that never struck");
         let used = totals.observations.values().filter(|count| **count > 100).count();
