@@ -22,6 +22,7 @@ use super::client::{ATTEMPT, RETRY_TIMEOUT};
 use super::cluster::Cluster;
 use super::coordination::{Observation, Write};
 use super::facts::{Seen, Spot};
+use super::fault_kind::Kind;
 use super::replica::{SERVER_TIMEOUT, partition};
 use super::runtime::SimulatedRuntime;
 use super::world;
@@ -33,6 +34,8 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
     Locker,
+    /// Lets one long lease after another expire, so that one is pending at every step and election.
+    Keeper,
     Merger,
     Producer,
     Worker,
@@ -82,7 +85,9 @@ impl Coordinator {
             true => [(Role::Worker, cluster.around.plan.clients), (Role::Producer, 1)],
             false => [(Role::Locker, cluster.around.plan.clients + 1), (Role::Merger, 2)],
         };
+        let keeps = roles[0].0 == Role::Locker && has_keeper(&cluster);
         let roles = roles.into_iter().flat_map(|(role, count)| (0..count).map(move |_| role));
+        let roles = roles.chain(keeps.then_some(Role::Keeper));
         let clients = (group * 100 + 1..).zip(roles).map(|(number, role)| {
             let session = cluster.around.front.session(&format!("client-{group}-{number}"));
             let keys = Keys::new("odgm").expect("one concrete chunk is a root");
@@ -102,6 +107,7 @@ impl Coordinator {
             }
             match self.role {
                 Role::Locker => self.use_lock(until).await,
+                Role::Keeper => self.keep_lock(until).await,
                 Role::Merger => self.merge().await,
                 Role::Producer => self.produce().await,
                 Role::Worker => self.work().await,
@@ -113,7 +119,7 @@ impl Coordinator {
     /// Checks a healed group whose clients have stopped. Leaves no key that could expire.
     pub(crate) async fn audit(mut self) {
         match self.role {
-            Role::Locker | Role::Merger => {
+            Role::Locker | Role::Keeper | Role::Merger => {
                 self.acquire_every_lock().await;
                 self.read_documents().await;
             }
@@ -190,6 +196,10 @@ impl Coordinator {
         }
         Reply::Unknown
     }
+}
+
+fn has_keeper(cluster: &Cluster) -> bool {
+    cluster.around.plan.faults.contains(&Kind::ClockSet)
 }
 
 fn millis(low: u64, high: u64) -> Duration {

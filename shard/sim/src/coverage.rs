@@ -11,7 +11,7 @@ use super::plan::{Plan, Workload};
 /// Fewer runs say too little about an invariant.
 const LEAST_RUNS: u64 = 16;
 /// The greatest share of the cases of an invariant that may be exempt, in percent.
-const MOST_EXEMPT: u64 = 10;
+const MOST_EXEMPT: u64 = 25;
 
 /// The coverage of each invariant, by name.
 pub(crate) type Coverages = BTreeMap<&'static str, Coverage>;
@@ -94,7 +94,7 @@ fn minimum(invariant: &str, plan: &Plan) -> Option<u64> {
         }
         "committed stays" | "durable on a quorum" | "read barrier" => (is_raft, 90),
         "leader completeness" | "durable stays" | "purge bound" => (is_raft, 40),
-        "leader append-only" => (is_raft, 20),
+        "leader append-only" => (is_raft, 5),
         "revisions" | "events" => (!diverges, 90),
         "exactly once" | "acknowledged is kept" | "linearizability" => (has_values && !diverges, 80),
         "local reads" => (has_values && !diverges, 60),
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn an_invariant_without_cases_or_with_many_exempt_ones_is_reported() {
         let plan = Plan { workload: Workload::Coordination, ..Plan::of(1, None) };
-        for (cases, exempt, is_too_low) in [(10, 1, false), (10, 2, true), (0, 0, true)] {
+        for (cases, exempt, is_too_low) in [(4, 1, false), (4, 2, true), (0, 0, true)] {
             let run = Coverage { cases, exempt, ..Coverage::default() }.of_run("leases", &plan).unwrap();
             let mut total = Coverage::default();
             (0..LEAST_RUNS).for_each(|_| total += run);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use odgm_shard_protocol::protocol::Code;
 use openraft_rt::AsyncRuntime;
 
-use super::{AUDIT_TIMEOUT, Coordinator, Reply, Request, millis, random_ttl};
+use super::{AUDIT_TIMEOUT, Coordinator, Reply, Request, Role, has_keeper, millis, random_ttl};
 use crate::coordination::{Held, Observation};
 use crate::facts::Seen;
 use crate::history::{nanos, text_of};
@@ -44,9 +44,16 @@ impl Coordinator {
         if world::one_in(8) { self.record_grant(&grant, Duration::MAX) } else { self.release(grant).await }
     }
 
+    /// Acquires a lock that no other client uses, and never releases it.
+    pub(super) async fn keep_lock(&mut self, until: Duration) {
+        if let Some(grant) = self.acquire(self.name("lock", self.locks()), until).await {
+            self.record_grant(&grant, Duration::MAX);
+        }
+    }
+
     /// Acquires and releases every lock, which outlasts all holders and waiters that have vanished.
     pub(super) async fn acquire_every_lock(&mut self) {
-        for number in 0..self.locks() {
+        for number in 0..self.locks() + u64::from(has_keeper(&self.cluster)) {
             let (lock, deadline) = (self.name("lock", number), world::now() + AUDIT_TIMEOUT);
             let mut grant = None;
             while grant.is_none() && world::now() < deadline {
@@ -65,7 +72,9 @@ impl Coordinator {
 
     /// Repeats a request until it is granted, or its grant has ended, or `deadline` has passed.
     async fn acquire(&mut self, lock: String, deadline: Duration) -> Option<Grant> {
-        let (ticket, ttl, called) = (self.next_rid(), random_ttl(), world::now());
+        let ticket = self.next_rid();
+        let ttl = if self.role == Role::Keeper { millis(1_000, 4_000) } else { random_ttl() };
+        let called = world::now();
         let mut wait = millis(10, 300);
         self.see(Seen::LockRequested { ticket: ticket.clone() });
         loop {

@@ -68,7 +68,9 @@ fn an_ignored_fsync_failure_is_detected() {
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds(Bug::ReuseReplicaId, 274, "leader completeness");
+    finds_among(Replication::Raft, Bug::ReuseReplicaId, 274, "leader completeness", |plan| {
+        plan.faults.contains(&Kind::Rebuild)
+    });
 }
 
 #[test]
@@ -83,7 +85,9 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 213, "time to live");
+    finds_among(Replication::Raft, Bug::StandingLogTime, 213, "time to live", |plan| {
+        plan.faults.contains(&Kind::ClockSet)
+    });
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn trusting_a_restored_volume_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 404, "read barrier");
+    finds_by(Kind::MixedTiming, Bug::NoVoteDelay, 404);
 }
 
 #[test]
@@ -176,11 +180,13 @@ fn a_claim_that_its_retry_does_not_find_is_detected() {
     finds_in_coordination(Bug::ForgetLostClaim, 53, "attempts");
 }
 
-/// Searches the plans of locks and queues in which clocks are set.
+/// Searches with locks and queues, under random clock steps, restarts and transfers.
 #[track_caller]
 fn finds_by_clocks(bug: Bug, seed: u64, invariant: &str) {
-    let plans = (1..).map(|seed| Plan { workload: Workload::Coordination, ..Plan::of(seed, None) });
-    search(bug, plans.filter(|plan| plan.faults.contains(&Kind::ClockSet)), seed, None, &[invariant]);
+    let faults = [Kind::ClockSet, Kind::Kill, Kind::Transfer];
+    let plan =
+        |seed| Plan { workload: Workload::Coordination, faults: faults.to_vec(), ..Plan::of(seed, None) };
+    search(bug, (1..).map(plan), seed, None, &[invariant]);
 }
 
 #[test]
