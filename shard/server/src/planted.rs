@@ -2,223 +2,133 @@
 //!
 //! Without the `sim` feature, `planted` is always `false` and the guarded code is compiled out.
 
-/// A bug modeled on a real or narrowly avoided mistake.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Bug {
+macro_rules! bugs {
+    ($($(#[$doc:meta])+ $bug:ident = $name:literal,)+) => {
+        /// A bug modeled on a real or narrowly avoided mistake.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum Bug {
+            $($(#[$doc])+ $bug,)+
+        }
+
+        impl Bug {
+            /// All bugs.
+            pub const ALL: [Bug; [$($name),+].len()] = [$(Bug::$bug),+];
+
+            /// Returns the name used on the command line.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Bug::$bug => $name,)+
+                }
+            }
+        }
+    };
+}
+
+bugs! {
     /// An append is reported durable when it is queued.
-    AcknowledgeBeforeFsync,
+    AcknowledgeBeforeFsync = "acknowledge-before-fsync",
     /// A vote is granted before it is durable.
-    VoteBeforeFsync,
+    VoteBeforeFsync = "vote-before-fsync",
     /// A restarted voter forgets the lease that it granted.
-    NoVoteDelay,
+    NoVoteDelay = "no-vote-delay",
     /// A conflicting suffix stays in the log.
-    DropTruncation,
+    DropTruncation = "drop-truncation",
     /// An installed snapshot lacks the cached replies to request ids.
-    ForgetRequestIds,
+    ForgetRequestIds = "forget-request-ids",
     /// A new leader reads before an entry of its term is committed.
-    ReadBeforeCommit,
+    ReadBeforeCommit = "read-before-commit",
     /// A failed fsync is treated as successful.
-    IgnoreFailedFsync,
+    IgnoreFailedFsync = "ignore-failed-fsync",
     /// A replica that lost its disk rejoins under its old id.
-    ReuseReplicaId,
+    ReuseReplicaId = "reuse-replica-id",
     /// A tombstone is dropped before every replica has seen it.
-    ForgetTombstone,
+    ForgetTombstone = "forget-tombstone",
     /// A new leader does not publish the events that the previous leader may not have published.
-    SkipUnpublishedTail,
+    SkipUnpublishedTail = "skip-unpublished-tail",
     /// Log time stalls until the wall clock has caught up with it.
-    StandingLogTime,
+    StandingLogTime = "standing-log-time",
     /// A response is credited as if its request had been sent when the response arrived.
-    CreditLateAnswers,
+    CreditLateAnswers = "credit-late-answers",
     /// A leader derives its lease from its own election timeout, ignoring what its followers promise.
-    LeaseByOwnSetting,
+    LeaseByOwnSetting = "lease-by-own-setting",
     /// A voter that restarts with a lower election timeout forgets the longer promise that it made.
-    ForgetEarlierPromise,
+    ForgetEarlierPromise = "forget-earlier-promise",
     /// A lease is measured with a clock that stops while the machine is suspended.
-    LeaseClockStops,
+    LeaseClockStops = "lease-clock-stops",
     /// A node that starts from an older copy of its disk votes as if it had lost nothing.
-    TrustRestoredVolume,
+    TrustRestoredVolume = "trust-restored-volume",
     /// A repeated lock request takes the lock again, although another caller holds it by now.
-    RegrantEndedLock,
+    RegrantEndedLock = "regrant-ended-lock",
     /// A repeated lock request gets its first outcome, although that lease has partly or wholly passed.
-    RepeatFirstGrant,
+    RepeatFirstGrant = "repeat-first-grant",
     /// The fencing token is the version of the lock, which restarts with each holder.
-    TokenFromVersion,
+    TokenFromVersion = "token-from-version",
     /// A waiter that repeats its request moves to the end of the queue.
-    RepeatLosesPlace,
+    RepeatLosesPlace = "repeat-loses-place",
     /// A claimed object stays in the queue of unclaimed objects.
-    ClaimStaysQueued,
+    ClaimStaysQueued = "claim-stays-queued",
     /// A conditional delete succeeds if the object no longer exists.
-    FinishAbsentItem,
+    FinishAbsentItem = "finish-absent-item",
     /// An object does not return to the queue when its claim ends.
-    ForgetExpiredClaim,
+    ForgetExpiredClaim = "forget-expired-claim",
     /// A merge replaces a nested object instead of merging into it.
-    ShallowMerge,
+    ShallowMerge = "shallow-merge",
     /// A follower votes although a node heartbeat has renewed its promise.
-    BreakPromise,
+    BreakPromise = "break-promise",
     /// A leader serves again after it has sent its successor the list of served requests.
-    ReopenAfterHandover,
+    ReopenAfterHandover = "reopen-after-handover",
     /// A leader closes before the requests that only it receives have arrived.
-    CloseBeforeRoundTrip,
+    CloseBeforeRoundTrip = "close-before-round-trip",
     /// A node with a hung disk keeps its partitions.
-    IgnoreHungDisk,
+    IgnoreHungDisk = "ignore-hung-disk",
     /// A damaged replica is not rebuilt.
-    LeaveDamagedReplica,
+    LeaveDamagedReplica = "leave-damaged-replica",
     /// A client keeps using a node that cannot serve it.
-    StayOnBadNode,
+    StayOnBadNode = "stay-on-bad-node",
     /// Request ids are forgotten by log time, which steps with the wall clocks.
-    RidWindowInLogTime,
+    RidWindowInLogTime = "rid-window-in-log-time",
     /// An exchange between divergent replicas is not repeated after it has failed.
-    ForgetFailedExchange,
+    ForgetFailedExchange = "forget-failed-exchange",
     /// `eventual` replicas do not compare after they have sent changes.
-    TrustSentChanges,
+    TrustSentChanges = "trust-sent-changes",
     /// An `mst` replica runs its queued commands when its disk resumes, although another one has served since.
-    RunSupersededCommands,
+    RunSupersededCommands = "run-superseded-commands",
     /// A leader sends the entries that follow a purged one as if there were no gap.
-    AppendAcrossPurge,
+    AppendAcrossPurge = "append-across-purge",
     /// A rebuilt `mst` replica stamps writes with times that the others have already agreed on.
-    ForgetPromise,
+    ForgetPromise = "forget-promise",
     /// A leader that stops during a transfer tells its successor that it has served nothing.
-    EmptyListAfterStop,
+    EmptyListAfterStop = "empty-list-after-stop",
     /// A rebuilt `mst` replica starts without its promise if one message is lost.
-    RecallOnce,
+    RecallOnce = "recall-once",
     /// An `eventual` replica does not pass on the entries that it inherits.
-    KeepInheritance,
+    KeepInheritance = "keep-inheritance",
     /// A claim that expires does not count as a failed attempt.
-    ExpiryIsNoAttempt,
+    ExpiryIsNoAttempt = "expiry-is-no-attempt",
     /// An item returns without a delay after a failed attempt.
-    RetryAtOnce,
+    RetryAtOnce = "retry-at-once",
     /// The retry of a successful claim is told that the queue is empty.
-    ForgetLostClaim,
+    ForgetLostClaim = "forget-lost-claim",
     /// A command does not wait for the captured samples that arrived before it.
-    CommandOvertakesSample,
+    CommandOvertakesSample = "command-overtakes-sample",
     /// A captured sample is taken for an earlier command with the same value.
-    SampleMatchesCommand,
+    SampleMatchesCommand = "sample-matches-command",
     /// A replica orders captured samples and the changes of its leader by its own wall clock.
-    SamplesByWallClock,
+    SamplesByWallClock = "samples-by-wall-clock",
     /// A follower's log time stays ahead of that of a leader that has restarted.
-    FollowerKeepsItsTime,
+    FollowerKeepsItsTime = "follower-keeps-its-time",
     /// A leader's log time stays behind the wall clocks of the majority.
-    LeaderKeepsItsTime,
+    LeaderKeepsItsTime = "leader-keeps-its-time",
     /// A restarted replica ignores the changes of its captured samples until its status shows that it follows.
-    FollowByStatus,
+    FollowByStatus = "follow-by-status",
     /// The steps of log time are not in the log, so a restarted replica takes them for elapsed time.
-    UnrecordedSteps,
+    UnrecordedSteps = "unrecorded-steps",
     /// The waiters for a lock take a step of log time for elapsed time.
-    PlacesIgnoreSteps,
+    PlacesIgnoreSteps = "places-ignore-steps",
 }
 
 impl Bug {
-    /// All bugs.
-    pub const ALL: [Bug; 50] = [
-        Bug::AcknowledgeBeforeFsync,
-        Bug::VoteBeforeFsync,
-        Bug::NoVoteDelay,
-        Bug::DropTruncation,
-        Bug::ForgetRequestIds,
-        Bug::ReadBeforeCommit,
-        Bug::IgnoreFailedFsync,
-        Bug::ReuseReplicaId,
-        Bug::ForgetTombstone,
-        Bug::SkipUnpublishedTail,
-        Bug::StandingLogTime,
-        Bug::CreditLateAnswers,
-        Bug::LeaseByOwnSetting,
-        Bug::ForgetEarlierPromise,
-        Bug::LeaseClockStops,
-        Bug::TrustRestoredVolume,
-        Bug::RegrantEndedLock,
-        Bug::RepeatFirstGrant,
-        Bug::TokenFromVersion,
-        Bug::RepeatLosesPlace,
-        Bug::ClaimStaysQueued,
-        Bug::FinishAbsentItem,
-        Bug::ForgetExpiredClaim,
-        Bug::ShallowMerge,
-        Bug::BreakPromise,
-        Bug::ReopenAfterHandover,
-        Bug::CloseBeforeRoundTrip,
-        Bug::IgnoreHungDisk,
-        Bug::LeaveDamagedReplica,
-        Bug::StayOnBadNode,
-        Bug::RidWindowInLogTime,
-        Bug::ForgetFailedExchange,
-        Bug::TrustSentChanges,
-        Bug::RunSupersededCommands,
-        Bug::AppendAcrossPurge,
-        Bug::ForgetPromise,
-        Bug::EmptyListAfterStop,
-        Bug::RecallOnce,
-        Bug::KeepInheritance,
-        Bug::ExpiryIsNoAttempt,
-        Bug::RetryAtOnce,
-        Bug::ForgetLostClaim,
-        Bug::CommandOvertakesSample,
-        Bug::SampleMatchesCommand,
-        Bug::SamplesByWallClock,
-        Bug::FollowerKeepsItsTime,
-        Bug::LeaderKeepsItsTime,
-        Bug::FollowByStatus,
-        Bug::UnrecordedSteps,
-        Bug::PlacesIgnoreSteps,
-    ];
-
-    /// Returns the command-line name of the bug.
-    pub fn name(self) -> &'static str {
-        match self {
-            Bug::AcknowledgeBeforeFsync => "acknowledge-before-fsync",
-            Bug::VoteBeforeFsync => "vote-before-fsync",
-            Bug::NoVoteDelay => "no-vote-delay",
-            Bug::DropTruncation => "drop-truncation",
-            Bug::ForgetRequestIds => "forget-request-ids",
-            Bug::ReadBeforeCommit => "read-before-commit",
-            Bug::IgnoreFailedFsync => "ignore-failed-fsync",
-            Bug::ReuseReplicaId => "reuse-replica-id",
-            Bug::ForgetTombstone => "forget-tombstone",
-            Bug::SkipUnpublishedTail => "skip-unpublished-tail",
-            Bug::StandingLogTime => "standing-log-time",
-            Bug::CreditLateAnswers => "credit-late-answers",
-            Bug::LeaseByOwnSetting => "lease-by-own-setting",
-            Bug::ForgetEarlierPromise => "forget-earlier-promise",
-            Bug::LeaseClockStops => "lease-clock-stops",
-            Bug::TrustRestoredVolume => "trust-restored-volume",
-            Bug::RegrantEndedLock => "regrant-ended-lock",
-            Bug::RepeatFirstGrant => "repeat-first-grant",
-            Bug::TokenFromVersion => "token-from-version",
-            Bug::RepeatLosesPlace => "repeat-loses-place",
-            Bug::ClaimStaysQueued => "claim-stays-queued",
-            Bug::FinishAbsentItem => "finish-absent-item",
-            Bug::ForgetExpiredClaim => "forget-expired-claim",
-            Bug::ShallowMerge => "shallow-merge",
-            Bug::BreakPromise => "break-promise",
-            Bug::ReopenAfterHandover => "reopen-after-handover",
-            Bug::CloseBeforeRoundTrip => "close-before-round-trip",
-            Bug::IgnoreHungDisk => "ignore-hung-disk",
-            Bug::LeaveDamagedReplica => "leave-damaged-replica",
-            Bug::StayOnBadNode => "stay-on-bad-node",
-            Bug::RidWindowInLogTime => "rid-window-in-log-time",
-            Bug::ForgetFailedExchange => "forget-failed-exchange",
-            Bug::TrustSentChanges => "trust-sent-changes",
-            Bug::RunSupersededCommands => "run-superseded-commands",
-            Bug::AppendAcrossPurge => "append-across-purge",
-            Bug::ForgetPromise => "forget-promise",
-            Bug::EmptyListAfterStop => "empty-list-after-stop",
-            Bug::RecallOnce => "recall-once",
-            Bug::KeepInheritance => "keep-inheritance",
-            Bug::ExpiryIsNoAttempt => "expiry-is-no-attempt",
-            Bug::RetryAtOnce => "retry-at-once",
-            Bug::ForgetLostClaim => "forget-lost-claim",
-            Bug::CommandOvertakesSample => "command-overtakes-sample",
-            Bug::SampleMatchesCommand => "sample-matches-command",
-            Bug::SamplesByWallClock => "samples-by-wall-clock",
-            Bug::FollowerKeepsItsTime => "follower-keeps-its-time",
-            Bug::LeaderKeepsItsTime => "leader-keeps-its-time",
-            Bug::FollowByStatus => "follow-by-status",
-            Bug::UnrecordedSteps => "unrecorded-steps",
-            Bug::PlacesIgnoreSteps => "places-ignore-steps",
-        }
-    }
-
     /// Returns the bug with this name.
     pub fn parse(name: &str) -> Option<Bug> {
         Bug::ALL.into_iter().find(|bug| bug.name() == name)
