@@ -126,6 +126,8 @@ bugs! {
     UnrecordedSteps = "unrecorded-steps",
     /// The waiters for a lock take a step of log time for elapsed time.
     PlacesIgnoreSteps = "places-ignore-steps",
+    /// A node runs the `mst` writes that waited while it was frozen, although another one has served since.
+    IgnorePause = "ignore-pause",
 }
 
 impl Bug {

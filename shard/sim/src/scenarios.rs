@@ -9,7 +9,7 @@ use odgm_storage::composite::Damage;
 use odgm_transport::sim::{Faults, Scope};
 use openraft_rt::AsyncRuntime;
 
-use super::client::Client;
+use super::client::{Client, session_name};
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::history::{Action, Answer};
@@ -54,6 +54,11 @@ pub enum Scenario {
     RestartWithAnEarlyClock,
     /// The leader restarts with its clock an hour ahead, receives a sample before it hears its successor, and leads again.
     RestartWithAFastClock,
+    /// The serving node is frozen with a plain put unread, and resumes once another one has stored a newer value.
+    NodeResumes {
+        /// Whether its links to the other nodes stay open meanwhile.
+        stays_connected: bool,
+    },
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -90,6 +95,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         Scenario::RestartWithAnEarlyClock => lead_after_a_restart(cluster, client, -HOUR_NS).await,
         Scenario::RestartWithAFastClock => Sampler::new(cluster).before_a_fast_clock_catches_up().await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
+        Scenario::NodeResumes { stays_connected } => resume_node(cluster, &client, stays_connected).await,
         Scenario::RebuildAfterAnUnsentWrite => {
             let Some((node, _)) = cluster.serving(1) else { return };
             client.publish(None);
@@ -177,6 +183,25 @@ async fn resume_disk(cluster: &Cluster, client: &Client) {
         SimulatedRuntime::sleep(LATENCY).await;
     }
     SimulatedRuntime::sleep(LATENCY * 5).await;
+    put_and_resume(cluster, client, node).await;
+}
+
+async fn resume_node(cluster: &Cluster, client: &Client, stays_connected: bool) {
+    let Some((node, _)) = cluster.serving(1) else { return };
+    cluster.with_node(node, |node| node.process.iter().for_each(|process| process.life.freeze()));
+    client.publish(None);
+    SimulatedRuntime::sleep(LATENCY * 5).await;
+    // The client moves to another node.
+    cluster.around.front.partition(&[&session_name(1, PUBLISHER)], &[&name(node)]);
+    if !stays_connected {
+        (1..=cluster.around.plan.nodes).for_each(|other| cluster.block(node, other));
+    }
+    SimulatedRuntime::sleep(CALM * 2).await;
+    put_and_resume(cluster, client, node).await;
+}
+
+/// Checks that the puts that wait in `node` do not replace a later one.
+async fn put_and_resume(cluster: &Cluster, client: &Client, node: u64) {
     let newest = client.publish(None);
     SimulatedRuntime::sleep(LATENCY * 2).await;
     cluster.heal();

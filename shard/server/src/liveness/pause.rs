@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use crate::planted::{Bug, planted};
+
 /// The others replace a node after 2 s of silence, and its last keep-alive may precede a pause by 0.5 s.
 const LONGEST_GAP: Duration = Duration::from_millis(1_500);
 /// After such a gap, the others may count a node as stalled although it is connected.
@@ -41,7 +43,7 @@ impl Pauses {
             Contact::Kept => self.gap(now) > STALL,
             Contact::Lost => self.is_overdue(now),
         };
-        if may_be_replaced {
+        if may_be_replaced && !planted(Bug::IgnorePause) {
             self.steps_left = DRAIN_STEPS;
         } else if self.steps_left > 0 {
             (self.steps_left, self.drained) = (self.steps_left - 1, now);

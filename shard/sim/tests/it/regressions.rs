@@ -51,6 +51,13 @@ fn a_node_with_a_hung_disk_loses_its_partitions() {
 }
 
 #[test]
+fn a_frozen_node_that_resumes_undoes_no_later_write() {
+    for stays_connected in [false, true] {
+        scripted(Bug::IgnorePause, Mst, Scenario::NodeResumes { stays_connected }, "progress");
+    }
+}
+
+#[test]
 fn a_disk_that_resumes_undoes_no_later_write() {
     scripted(Bug::RunSupersededCommands, Mst, Scenario::DiskResumes, "progress");
 }
