@@ -25,7 +25,7 @@ use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::admin::handles::Admin;
+use crate::admin::handles::{Admin, AdminCall};
 use crate::clients::request::{self, AdminRequest};
 use crate::member::Member;
 use crate::member::system::{SYSTEM_GROUP, SystemShard};
@@ -87,30 +87,23 @@ fn is_shard(admin: &Admin, map: &ClusterMap, query: &Query) -> bool {
     })
 }
 
-async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest) -> Result<Value, Refusal> {
+async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> Result<Value, Refusal> {
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     system.raft.read_barrier().await?;
+    let call = AdminCall { admin, system, request };
     match (path.as_slice(), request.op.as_deref()) {
         (["collections"], op @ (None | Some("list" | "status"))) => Ok(collections::list(
             admin,
             &ClusterMap::read(&system.raft.view())?,
             op.filter(|op| *op != "list"),
         )),
-        (["collections", name], None | Some("status")) => collections::describe(admin, system, name, request),
-        (["collections", name], Some("create" | "restore")) => {
-            collections::create(admin, system, name, request).await
-        }
-        (["collections", name], Some("delete")) => collections::delete(admin, system, name, request).await,
-        (["collections", name], Some("update" | "restored")) => {
-            collections::update(admin, system, name, request).await
-        }
-        (["collections", name], Some("promote" | "demote")) => {
-            collections::set_role(admin, system, name, request).await
-        }
-        (["collections", name], Some("backed_up")) => collections::record_backup(system, name, request).await,
-        (["collections", name], Some("repartition")) => {
-            collections::repartition(admin, system, name, request).await
-        }
+        (["collections", name], None | Some("status")) => collections::describe(call, name),
+        (["collections", name], Some("create" | "restore")) => collections::create(call, name).await,
+        (["collections", name], Some("delete")) => collections::delete(call, name).await,
+        (["collections", name], Some("update" | "restored")) => collections::update(call, name).await,
+        (["collections", name], Some("promote" | "demote")) => collections::set_role(call, name).await,
+        (["collections", name], Some("backed_up")) => collections::record_backup(call, name).await,
+        (["collections", name], Some("repartition")) => collections::repartition(call, name).await,
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
         (["cluster"], Some("finalize")) => nodes::finalize(&admin.member, system).await,
         (["cluster"], Some(op @ ("losses" | "dismiss"))) => Ok(losses::list(admin, op == "dismiss").await),
@@ -122,19 +115,15 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
             Ok(json!(nodes::list(admin, &ClusterMap::read(&system.raft.view())?).await))
         }
         (["nodes", name], None) => nodes::describe(admin, system, name).await,
-        (["nodes", name], Some("replace")) => nodes::replace(admin, system, name, request).await,
+        (["nodes", name], Some("replace")) => nodes::replace(call, name).await,
         (["nodes", name], Some("drain")) => {
             let state = json!({"node": name, "drained": true});
-            nodes::change(admin, system, request, state, |map, limits| {
-                moves::drain_node(map, name, true, limits)
-            })
-            .await
+            nodes::change(call, state, |map, limits| moves::drain_node(map, name, true, limits)).await
         }
-        (["nodes", name], Some("undrain")) => nodes::undrain(admin, system, name, request).await,
+        (["nodes", name], Some("undrain")) => nodes::undrain(call, name).await,
         (["nodes", name], Some("remove")) => {
             let state = json!({"removed": name});
-            nodes::change(admin, system, request, state, |map, limits| moves::remove_node(map, name, limits))
-                .await
+            nodes::change(call, state, |map, limits| moves::remove_node(map, name, limits)).await
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(
             op,

@@ -17,7 +17,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::admin::handles::Admin;
+use crate::admin::handles::{Admin, AdminCall};
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::{captures, meta};
@@ -71,12 +71,8 @@ fn summary(
     described
 }
 
-pub(super) fn describe(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) fn describe(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
     let map = ClusterMap::read(&system.raft.view())?;
     let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
     let (name, collection) =
@@ -85,12 +81,8 @@ pub(super) fn describe(
 }
 
 /// Creates a collection. With `op=restore`, begins its restore, whether or not it exists.
-pub(super) async fn create(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn create(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
     let description: CollectionDefinition = request.body_named(name)?;
     let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
     captures::check(admin, name, &description.capture)?;
@@ -100,7 +92,7 @@ pub(super) async fn create(
     }
     let incarnation = Uuid::new_v4();
     let per_node = admin.member.config.limits.replicas_per_node as usize;
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(call)?;
     let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let operation = match source {
             Some(source) => {
@@ -113,7 +105,7 @@ pub(super) async fn create(
     let created = created.await?;
     // Wait so that the client can write to the new collection immediately.
     settled(admin, || is_served(admin, &system.map().borrow(), name)).await;
-    reply(describe(admin, system, name, request), created)
+    reply(describe(call, name), created)
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
@@ -169,17 +161,13 @@ fn restore_source(request: &AdminRequest) -> Result<&str, Refusal> {
 }
 
 /// Updates a collection. With `op=restored`, also ends its restore.
-pub(super) async fn update(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn update(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
     let parsed = collection_name(name)?;
     let body: UpdateBody = request.body_named(name)?;
     let update = body.changes();
     captures::check(admin, name, update.capture.as_deref().unwrap_or_default())?;
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(call)?;
     let survey = ReplicaSurvey::take(admin).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let limits = survey.placement_limits();
@@ -202,7 +190,7 @@ pub(super) async fn update(
     if update.capture.is_some() {
         await_shards(admin, system).await;
     }
-    reply(describe(admin, system, name, request), changed)
+    reply(describe(call, name), changed)
 }
 
 /// Gives the shards time to apply a change of the records.
@@ -213,33 +201,26 @@ async fn await_shards(admin: &Admin, system: &SystemShard) {
 }
 
 /// Makes a collection a standby or, with `op=promote`, writable.
-pub(super) async fn set_role(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn set_role(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
     let parsed = collection_name(name)?;
     let role = if request.op.as_deref() == Some("promote") {
         CollectionRole::Promoted
     } else {
         CollectionRole::Standby
     };
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(call)?;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         Ok((standby::set_role(map, &parsed, role)?, Value::Null))
     });
     changed.await?;
     await_shards(admin, system).await;
-    describe(admin, system, name, request)
+    describe(call, name)
 }
 
 /// Records a complete backup. A retry only moves its time, so the reply is not remembered.
-pub(super) async fn record_backup(
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn record_backup(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { system, request, .. } = call;
     #[derive(serde::Deserialize)]
     struct Body {
         objects: u64,
@@ -251,12 +232,8 @@ pub(super) async fn record_backup(
 }
 
 /// Starts or cancels a repartition, and replies without waiting for it.
-pub(super) async fn repartition(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn repartition(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
     let parsed = collection_name(name)?;
     let partitions = request.parameter("to").and_then(|to| to.parse().ok());
     let partitions = partitions.ok_or_else(|| {
@@ -264,7 +241,7 @@ pub(super) async fn repartition(
     })?;
     let (incarnation, per_node) =
         (*Uuid::new_v4().as_bytes(), admin.member.config.limits.replicas_per_node as usize);
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(call)?;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let nothing = Operation::Txn { checks: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
         Ok((
@@ -273,17 +250,13 @@ pub(super) async fn repartition(
         ))
     });
     changed.await?;
-    describe(admin, system, name, request)
+    describe(call, name)
 }
 
-pub(super) async fn delete(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn delete(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, .. } = call;
     let parsed = collection_name(name)?;
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(call)?;
     let deleted = idempotent_request::change(system, idempotent.as_ref(), |map| {
         Ok((transaction::delete_collection(map, &parsed)?, json!({"deleted": name})))
     });

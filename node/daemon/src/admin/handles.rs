@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use crate::clients::endpoint::ClientEndpoint;
+use crate::clients::request::AdminRequest;
 use crate::consistency::state::Consistency;
 use crate::directory::stores::Stores;
 use crate::member::Member;
+use crate::member::system::SystemShard;
 use crate::membership::survey::known::Survey;
 use crate::repartition::state::Repartitions;
 
@@ -18,4 +20,12 @@ pub(crate) struct Admin {
     pub(crate) repartitions: Arc<Repartitions>,
     pub(crate) survey: Arc<Survey>,
     pub(crate) stores: Arc<Stores>,
+}
+
+/// A request to the node that serves the system shard, with the handles for answering it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AdminCall<'a> {
+    pub(crate) admin: &'a Admin,
+    pub(crate) system: &'a SystemShard,
+    pub(crate) request: &'a AdminRequest,
 }

@@ -1,8 +1,7 @@
 //! Administration requests with a request id (`rid`): a retry receives the original reply, whether success or
 //! refusal. As with commands, an id can't be reused for a different request.
 
-use std::time::Duration;
-
+use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::{Code, MAX_RID_BYTES, Refusal};
 use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::answers::{self, Answered, FirstAnswer};
@@ -11,7 +10,7 @@ use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::Operation;
 use serde_json::Value;
 
-use crate::clients::request::AdminRequest;
+use crate::admin::handles::AdminCall;
 use crate::member::system::{ChangeError, SystemShard};
 
 /// A request with a request id.
@@ -28,14 +27,14 @@ impl IdempotentRequest {
     ///
     /// # Errors
     /// Fails if the id is too short or too long.
-    pub(crate) fn of(request: &AdminRequest, window: Duration) -> Result<Option<Self>, Refusal> {
+    pub(crate) fn of(AdminCall { admin, request, .. }: AdminCall<'_>) -> Result<Option<Self>, Refusal> {
         let Some(rid) = request.parameter("rid").map(str::to_owned) else { return Ok(None) };
         if !(1..=MAX_RID_BYTES).contains(&rid.len()) {
             let message = format!("rid is {} bytes long, but must be 1 to {MAX_RID_BYTES}", rid.len());
             return Err(Refusal::new(Code::InvalidParameter, message));
         }
         let now_ms = unix_ms(CoreRuntime::wall_clock());
-        let window_ms = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
+        let window_ms = millis(admin.member.config.limits.rid_window.duration());
         Ok(Some(IdempotentRequest { rid, command: request.fingerprint(), now_ms, window_ms }))
     }
 

@@ -1,7 +1,6 @@
 //! Lists, adds, drains, removes and replaces nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
@@ -18,10 +17,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::admin::handles::Admin;
+use crate::admin::handles::{Admin, AdminCall};
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
-use crate::clients::request::AdminRequest;
 use crate::member::Member;
 use crate::member::system::SystemShard;
 use crate::peers::messages::{OtherCluster, hello_all};
@@ -118,15 +116,13 @@ pub(super) async fn describe(admin: &Admin, system: &SystemShard, name: &str) ->
 
 /// Changes the placement of replicas in the records. The nodes that serve the shards then move the replicas.
 pub(super) async fn change(
-    admin: &Admin,
-    system: &SystemShard,
-    request: &AdminRequest,
+    call: AdminCall<'_>,
     state: Value,
     compute: impl Fn(&ClusterMap, &PlacementLimits<'_>) -> Result<Operation, Refused>,
 ) -> Result<Value, Refusal> {
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
-    let survey = ReplicaSurvey::take(admin).await;
-    let moved = idempotent_request::change(system, idempotent.as_ref(), |map| {
+    let idempotent = IdempotentRequest::of(call)?;
+    let survey = ReplicaSurvey::take(call.admin).await;
+    let moved = idempotent_request::change(call.system, idempotent.as_ref(), |map| {
         Ok((compute(map, &survey.placement_limits())?, state.clone()))
     })
     .await?;
@@ -136,17 +132,13 @@ pub(super) async fn change(
 }
 
 /// Lets a drained member hold shards again, or makes a waiting new node a member.
-pub(super) async fn undrain(
-    admin: &Admin,
-    system: &SystemShard,
-    name: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+pub(super) async fn undrain(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, .. } = call;
     let state = json!({"node": name, "drained": false});
     if ClusterMap::read(&system.raft.view())?.node_named(name).is_some() {
         let compute =
             |map: &ClusterMap, limits: &PlacementLimits<'_>| moves::drain_node(map, name, false, limits);
-        return change(admin, system, request, state, compute).await;
+        return change(call, state, compute).await;
     }
     let waiting = hello_all(&admin.member.links).await.into_iter();
     let new = waiting.filter(|hello| hello.cluster.is_none()).find(|hello| hello.name == name);
@@ -155,20 +147,16 @@ pub(super) async fn undrain(
         check_new_member(map, name, &new.program)?;
         moves::add_node(map, new.node, name, &new.zone, limits)
     };
-    change(admin, system, request, state, compute).await
+    change(call, state, compute).await
 }
 
 fn no_node(name: &str) -> Refusal {
     Refusal::new(Code::NotFound, format!("node {name:?} not found"))
 }
 
-pub(super) async fn replace(
-    admin: &Arc<Admin>,
-    system: &SystemShard,
-    old: &str,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
-    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+pub(super) async fn replace(call: AdminCall<'_>, old: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
+    let idempotent = IdempotentRequest::of(call)?;
     let map = ClusterMap::read(&system.raft.view())?;
     if let Some(first) = idempotent.as_ref().and_then(|idempotent| idempotent.first(&map)) {
         return first;
