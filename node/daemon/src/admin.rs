@@ -21,7 +21,6 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::{ClusterMap, moves};
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_transport::session::{Declaration, Query};
-use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -48,7 +47,10 @@ pub(crate) async fn serve(admin: Arc<Admin>) {
     loop {
         let serves = status.borrow_and_update().role == Role::Serving;
         if serves && declared.is_none() {
-            declared = declare(&admin, &sender);
+            // Declare all of `@admin`, so that keys that do not exist are also rejected.
+            let key = format!("{}/@admin/**", admin.member.config.cluster.root);
+            let served = request::declare(&*admin.clients, key, false, request::queueing(sender.clone()));
+            declared = served.inspect_err(|error| tracing::error!(error, "failed to serve @admin")).ok();
         } else if !serves {
             declared = None;
         }
@@ -67,16 +69,6 @@ pub(crate) async fn serve(admin: Arc<Admin>) {
             },
         }
     }
-}
-
-/// Declares all of `@admin`, so that keys that do not exist are also rejected.
-fn declare(admin: &Admin, sender: &mpsc::Sender<Query>) -> Option<Box<dyn Declaration>> {
-    let key = KeyExpr::try_from(format!("{}/@admin/**", admin.member.config.cluster.root));
-    let handler = request::queueing(sender.clone());
-    let served = key.map_err(|error| error.to_string());
-    let served =
-        served.and_then(|key| admin.clients.serve(&key, false, handler).map_err(|error| error.to_string()));
-    served.inspect_err(|error| tracing::error!(error, "failed to serve @admin")).ok()
 }
 
 /// Returns whether a query is for an existing shard, in which case the node that serves the shard answers it.

@@ -15,18 +15,18 @@ use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 
 use crate::clients::endpoint::refuse;
+use crate::clients::request;
 use crate::member::Member;
 
 /// Serves until the node stops.
 pub(crate) async fn serve(member: Arc<Member>, volume: Arc<VolumeGuard>, client: Arc<dyn Session>) {
     let prefix = format!("{}/@meta/", member.config.cluster.root);
-    let served = KeyExpr::try_from(format!("{prefix}*")).map_err(|error| error.to_string());
+    let key = format!("{prefix}*");
     let answering = member.clone();
     // The records are in memory and a reply takes microseconds, so the handler can run on the receiving
     // thread.
     let handler: QueryHandler = Arc::new(move |query| answer(&answering, &volume, &prefix, query));
-    let declared =
-        served.and_then(|key| client.serve(&key, true, handler).map_err(|error| error.to_string()));
+    let declared = request::declare(&*client, key, true, handler);
     let lives = announce(&member, &*client);
     for failed in [declared.as_ref().err(), lives.as_ref().err()].into_iter().flatten() {
         tracing::error!(error = failed, "failed to serve @meta");

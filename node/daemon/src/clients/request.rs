@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::containment::{contain, contain_future, planted_panic};
-use odgm_transport::session::{Query, QueryHandler, Sample};
+use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
+use odgm_transport::{KeyExpr, Session};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -130,6 +131,17 @@ pub(crate) async fn serve(
 /// Returns the refusal for an unknown `op`.
 pub(crate) fn unknown_op(op: &str, allowed: &str) -> Refusal {
     Refusal::unknown(format!("unknown op={op} for this key; expected {allowed}"))
+}
+
+/// Parses a key and declares a queryable on it.
+pub(crate) fn declare(
+    session: &dyn Session,
+    key: String,
+    complete: bool,
+    handler: QueryHandler,
+) -> Result<Box<dyn Declaration>, String> {
+    let key = KeyExpr::try_from(key).map_err(|error| error.to_string())?;
+    session.serve(&key, complete, handler).map_err(|error| error.to_string())
 }
 
 /// Returns a handler that enqueues queries, and rejects them when the queue is full.

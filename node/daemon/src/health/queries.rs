@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::containment::{contain, contain_future};
-use odgm_transport::KeyExpr;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -29,9 +28,7 @@ const INTERVALS: usize = 5;
 pub(crate) async fn serve(context: Arc<NodeContext>) {
     let (sender, mut queries) = mpsc::channel(QUEUE);
     let handler = request::queueing(sender);
-    let declared = KeyExpr::try_from(health_key(&context.member))
-        .map_err(|error| error.to_string())
-        .and_then(|key| context.host.client.serve(&key, true, handler).map_err(|error| error.to_string()));
+    let declared = request::declare(&*context.host.client, health_key(&context.member), true, handler);
     if let Err(error) = &declared {
         return tracing::error!(error, "failed to serve @admin/health");
     }

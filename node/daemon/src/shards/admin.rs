@@ -9,7 +9,6 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
-use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Query};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -38,7 +37,11 @@ pub(crate) async fn serve(host: Arc<ShardHost>, running: Arc<RunningReplica>, st
         let serves =
             status.borrow_and_update().role == Role::Serving && limits.borrow_and_update().mode.is_visible();
         if serves && declared.is_none() {
-            declared = declare(&host, &running, &sender);
+            let root = &host.member.config.cluster.root;
+            let key = format!("{root}/@admin/shards/{}/{}", running.collection, running.partition);
+            let served = request::declare(&*host.client, key, false, request::queueing(sender.clone()));
+            declared =
+                served.inspect_err(|error| tracing::error!(error, "failed to serve @admin/shards")).ok();
         } else if !serves {
             declared = None;
         }
@@ -53,24 +56,6 @@ pub(crate) async fn serve(host: Arc<ShardHost>, running: Arc<RunningReplica>, st
                     request::serve(&host.member.config.cluster.root, query, answer).await;
                 });
             },
-        }
-    }
-}
-
-fn declare(
-    host: &ShardHost,
-    running: &RunningReplica,
-    sender: &mpsc::Sender<Query>,
-) -> Option<Box<dyn Declaration>> {
-    let root = &host.member.config.cluster.root;
-    let key = format!("{root}/@admin/shards/{}/{}", running.collection, running.partition);
-    let key = KeyExpr::try_from(key).map_err(|error| error.to_string());
-    let handler = request::queueing(sender.clone());
-    match key.and_then(|key| host.client.serve(&key, false, handler).map_err(|error| error.to_string())) {
-        Ok(declaration) => Some(declaration),
-        Err(error) => {
-            tracing::error!(error, "failed to serve @admin/shards");
-            None
         }
     }
 }
