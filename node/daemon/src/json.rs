@@ -6,7 +6,10 @@ use base64::Engine;
 use odgm_shard_client::{Event, Found, Listed};
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_protocol::protocol::refusal::JSON;
 use odgm_shard_server::ntp::unix_ms;
+use odgm_transport::KeyExpr;
+use odgm_transport::session::Sample;
 use serde_json::{Value, json};
 
 /// Converts a value to JSON: a string if it is UTF-8, otherwise base64.
@@ -85,6 +88,12 @@ pub fn sample_time(sample: &Listed) -> Option<String> {
 /// Formats the time of a result of a list with `step`.
 pub fn step_time(result: &Listed) -> Option<String> {
     format_time(result.found.timestamp?.time)
+}
+
+/// Builds a reply whose payload is a JSON document.
+pub(crate) fn json_sample(key: KeyExpr<'static>, document: &Value) -> Sample {
+    let payload = Some(document.to_string().into());
+    Sample { key, payload, encoding: JSON.to_owned(), attachment: None, timestamp: None }
 }
 
 fn format_time(ntp64: u64) -> Option<String> {

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::formats::common_formats;
@@ -16,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::clients::endpoint::refuse;
 use crate::clients::request;
+use crate::json::json_sample;
 use crate::member::Member;
 
 /// Serves until the node stops.
@@ -118,14 +118,7 @@ fn sample(
     if !collection.capture.is_empty() {
         description["capture"] = json!(collection.capture);
     }
-    let payload = serde_json::to_vec(&description).ok()?;
-    Some(Sample {
-        key: KeyExpr::try_from(format!("{prefix}{name}")).ok()?,
-        payload: Some(Bytes::from(payload)),
-        encoding: "application/json".into(),
-        attachment: None,
-        timestamp: None,
-    })
+    Some(json_sample(KeyExpr::try_from(format!("{prefix}{name}")).ok()?, &description))
 }
 
 /// Returns the `@meta` description of a collection.

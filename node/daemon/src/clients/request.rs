@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::containment::{contain, contain_future, planted_panic};
-use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
+use odgm_transport::session::{Declaration, Query, QueryHandler};
 use odgm_transport::{KeyExpr, Session};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,6 +17,7 @@ use uuid::Uuid;
 use crate::clients::endpoint::refuse;
 use crate::clients::yaml_limits;
 use crate::config::Document;
+use crate::json::json_sample;
 
 /// A parsed request.
 #[derive(Debug)]
@@ -156,14 +157,7 @@ pub(crate) fn queueing(sender: mpsc::Sender<Query>) -> QueryHandler {
 
 /// Replies with JSON, on the key of the query.
 pub(crate) fn respond(query: Query, outcome: Result<Value, Refusal>) {
-    let reply = outcome.map(|value| Sample {
-        key: query.key.clone(),
-        payload: Some(value.to_string().into()),
-        encoding: "application/json".into(),
-        attachment: None,
-        timestamp: None,
-    });
-    match reply {
+    match outcome.map(|value| json_sample(query.key.clone(), &value)) {
         Ok(sample) => query.respond(Ok(sample)),
         Err(refusal) => refuse(query, refusal),
     }

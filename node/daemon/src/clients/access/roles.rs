@@ -7,15 +7,15 @@ use std::sync::Arc;
 use futures_util::{FutureExt, StreamExt};
 use odgm_shard_client::Role;
 use odgm_shard_protocol::protocol::Keys;
-use odgm_shard_protocol::protocol::refusal::JSON;
+use odgm_transport::Session;
 use odgm_transport::session::{Declaration, Query, Sample};
-use odgm_transport::{KeyExpr, Session};
 use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::captured::CapturedKeys;
 use super::keys;
 use crate::config::AccessOptions;
+use crate::json::json_sample;
 
 /// Maximum number of queued queries.
 const QUEUE: usize = 1024;
@@ -29,19 +29,13 @@ pub(super) fn serve(
     captured: &CapturedKeys,
     options: &AccessOptions,
 ) -> odgm_transport::Result<Box<dyn Declaration>> {
-    let sample = |key: KeyExpr<'static>, body: serde_json::Value| Sample {
-        key,
-        payload: Some(body.to_string().into()),
-        encoding: JSON.to_owned(),
-        attachment: None,
-        timestamp: None,
-    };
     let of_users = options.users.values().map(|user| &user.roles);
     let names: BTreeSet<&String> = of_users.chain(options.certificates.values()).flatten().collect();
-    let role =
-        |name: &String| Some(sample(keys.role(name)?, json!(describe(keys.root(), captured, options, name))));
+    let role = |name: &String| {
+        Some(json_sample(keys.role(name)?, &json!(describe(keys.root(), captured, options, name))))
+    };
     let mut replies: Vec<Sample> = names.into_iter().filter_map(role).collect();
-    replies.push(sample(keys.end_of_roles(), json!({})));
+    replies.push(json_sample(keys.end_of_roles(), &json!({})));
     let replies: Arc<[Sample]> = replies.into();
     let (queue, queries) = mpsc::channel(QUEUE);
     tokio::spawn(answer(queries, replies));
