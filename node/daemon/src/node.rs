@@ -342,21 +342,18 @@ fn new_epoch() -> u64 {
 
 /// Starts the monitoring tasks, which run whether or not the node is a member.
 fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
-    tasks.spawn(removal::watch(context.member.clone(), context.host.stores.clone()));
+    let NodeContext { member, host, .. } = &**context;
+    tasks.spawn(removal::watch(member.clone(), host.stores.clone()));
     tasks.spawn(survey::watch(context.survey.clone(), presence));
-    tasks.spawn(restore::watch(context.host.clone()));
-    tasks.spawn(storage_health::watch(context.member.clone(), context.host.stores.clone()));
-    tasks.spawn(salvage::watch(
-        context.member.clone(),
-        context.host.stores.clone(),
-        context.host.supervisor.clone(),
-    ));
+    tasks.spawn(restore::watch(host.clone()));
+    tasks.spawn(storage_health::watch(member.clone(), host.stores.clone()));
+    tasks.spawn(salvage::watch(member.clone(), host.stores.clone(), host.supervisor.clone()));
     tasks.spawn(space::watch(context.disk.clone()));
     tasks.spawn(reclaim::follow(context.disk.clone()));
     tasks.spawn(full_followers::follow(context.disk.clone()));
-    let (supervisor, stop) = (context.host.supervisor.clone(), context.member.stop.clone());
+    let (supervisor, stop) = (host.supervisor.clone(), member.stop.clone());
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
-    tasks.spawn(sampling::watch(context.host.clone(), context.activity.clone()));
+    tasks.spawn(sampling::watch(host.clone(), context.activity.clone()));
     tasks.spawn(queries::serve(context.clone()));
 }
 
@@ -368,58 +365,45 @@ async fn join_cluster(
     is_announced: Arc<AtomicBool>,
     opened: Instant,
 ) {
-    let joining = context.member.stop.run_until_cancelled(start_system_shard(&context, &tasks, opened));
+    let NodeContext { member, host, .. } = &*context;
+    let joining = member.stop.run_until_cancelled(start_system_shard(&context, &tasks, opened));
     let (membership, system) = match joining.await {
         None => return,
         Some(Ok(joined)) => joined,
         Some(Err(error)) => return fail_to_join(&context, &error).await,
     };
-    let (following, stop) = (system.clone(), context.member.stop.clone());
+    let (following, stop) = (system.clone(), member.stop.clone());
     tasks.spawn(async move { stop.run_until_cancelled(following.follow()).await });
-    tasks.spawn(reconfigure::follow(
-        context.member.clone(),
-        SYSTEM_GROUP,
-        system.raft.clone(),
-        context.member.stop.clone(),
-    ));
-    tasks.spawn(restore::watch_for_fork(
-        context.host.clone(),
-        system.raft.clone(),
-        context.member.stop.clone(),
-    ));
+    tasks.spawn(reconfigure::follow(member.clone(), SYSTEM_GROUP, system.raft.clone(), member.stop.clone()));
+    tasks.spawn(restore::watch_for_fork(host.clone(), system.raft.clone(), member.stop.clone()));
     let (node, records) = (context.clone(), system.map());
     tasks.spawn(async move {
         node.member.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await
     });
 
     let initial = membership.initial_members.clone();
-    tasks.spawn(bootstrap::write_first_records(system.clone(), initial, context.member.stop.clone()));
+    tasks.spawn(bootstrap::write_first_records(system.clone(), initial, member.stop.clone()));
 
     tracing::debug!("checking for other clusters with the same root on the client network");
     let announced = survey::announce(&context.survey, membership.cluster, opened).await;
     tasks.spawn(survey::keep_announced(context.survey.clone(), announced));
 
     tracing::debug!("starting the shards and serving clients");
-    tasks.spawn(shards::follow(context.host.clone()));
+    tasks.spawn(shards::follow(host.clone()));
     tasks.spawn(repartition::follow(context.admin.repartitions.clone()));
     tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
-    tasks.spawn(system.clone().keep_flushed(context.member.stop.clone()));
-    tasks.spawn(leader_balance::follow(context.member.clone()));
-    tasks.spawn(background::follow(context.host.consistency.clone()));
-    tasks.spawn(background::expire_reports(context.host.consistency.clone()));
-    tasks.spawn(configured_collections::create(context.member.clone()));
+    tasks.spawn(system.clone().keep_flushed(member.stop.clone()));
+    tasks.spawn(leader_balance::follow(member.clone()));
+    tasks.spawn(background::follow(host.consistency.clone()));
+    tasks.spawn(background::expire_reports(host.consistency.clone()));
+    tasks.spawn(configured_collections::create(member.clone()));
     tasks.spawn(admin::serve(context.admin.clone()));
     tasks.spawn(auto_join::follow(context.admin.clone()));
-    tasks.spawn(
-        context.member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())),
-    );
-    tasks.spawn(meta::serve(
-        context.member.clone(),
-        context.host.volume.clone(),
-        context.host.client.clone(),
-    ));
+    tasks.spawn(member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())));
+    tasks.spawn(meta::serve(member.clone(), host.volume.clone(), host.client.clone()));
     is_announced.store(true, Ordering::Relaxed);
-    spawn_membership(&context, &tasks, &membership, &system);
+    tasks.spawn(bootstrap::follow_new_members(member.clone(), system.clone(), membership.cluster));
+    tasks.spawn(names::follow(member.clone(), system));
 }
 
 /// Stops a node whose system shard did not start.
@@ -441,48 +425,21 @@ async fn start_system_shard(
     tasks: &Tasks,
     opened: Instant,
 ) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
+    let NodeContext { member, host, .. } = context;
     tracing::debug!("waiting until this node is a member of a cluster");
-    bootstrap::wait_for_membership(
-        &context.member.config,
-        &context.member.links,
-        &context.host.stores,
-        &context.host.enrolment,
-        opened,
-    )
-    .await?;
-    let membership = context
-        .host
-        .enrolment
-        .membership()
-        .borrow()
-        .clone()
-        .context("membership is missing after it was granted")?;
-    context.member.links.set_cluster(membership.cluster);
-    let (member, founded) = (context.member.clone(), membership.clone());
+    bootstrap::wait_for_membership(&member.config, &member.links, &host.stores, &host.enrolment, opened)
+        .await?;
+    let membership =
+        host.enrolment.membership().borrow().clone().context("membership is missing after it was granted")?;
+    member.links.set_cluster(membership.cluster);
+    let (member, founded) = (member.clone(), membership.clone());
     tasks.spawn(async move {
         let notifying = bootstrap::notify_initial_members(&member.links, member.node, &founded);
         member.stop.run_until_cancelled(notifying).await
     });
 
     tracing::debug!(cluster = %membership.cluster, "starting the system shard");
-    restore::before_system_shard(&context.host).await?;
-    let system = restore::start_system_shard(&context.host, &membership).await?;
+    restore::before_system_shard(host).await?;
+    let system = restore::start_system_shard(host, &membership).await?;
     Ok((membership, system))
-}
-
-/// Starts the tasks that keep the list of members and their names up to date.
-fn spawn_membership(
-    context: &Arc<NodeContext>,
-    tasks: &Tasks,
-    membership: &Membership,
-    system: &Arc<SystemShard>,
-) {
-    let (links, stop) = (&context.member.links, &context.member.stop);
-    tasks.spawn(bootstrap::follow_new_members(
-        system.clone(),
-        links.clone(),
-        membership.cluster,
-        stop.clone(),
-    ));
-    tasks.spawn(names::follow(context.member.clone(), system.clone()));
 }

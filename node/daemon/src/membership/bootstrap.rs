@@ -26,6 +26,7 @@ use crate::config::{Configuration, ORDINAL};
 use crate::directory::enrolment::Enrolment;
 use crate::directory::identity::Membership;
 use crate::directory::stores::Stores;
+use crate::member::Member;
 use crate::member::system::SystemShard;
 use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
@@ -222,19 +223,14 @@ async fn notify_new_members(links: &Links, cluster: Uuid, map: &ClusterMap) {
 
 /// Notifies new members of their membership while this node serves the system shard. Runs until the node
 /// stops.
-pub(crate) async fn follow_new_members(
-    system: Arc<SystemShard>,
-    links: Arc<Links>,
-    cluster: Uuid,
-    stop: CancellationToken,
-) {
+pub(crate) async fn follow_new_members(member: Arc<Member>, system: Arc<SystemShard>, cluster: Uuid) {
     loop {
         if system.serves() {
             let map = system.map().borrow().clone();
-            notify_new_members(&links, cluster, &map).await;
+            notify_new_members(&member.links, cluster, &map).await;
         }
         tokio::select! {
-            () = stop.cancelled() => return,
+            () = member.stop.cancelled() => return,
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
     }
