@@ -57,12 +57,7 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
 /// Handles the requests in the queue until the node stops.
 pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receiver<Incoming>) {
     let tracker = TaskTracker::new();
-    loop {
-        let message = tokio::select! {
-            () = context.member.stop.cancelled() => break,
-            message = incoming.recv() => message,
-        };
-        let Some(message) = message else { break };
+    while let Some(Some(message)) = context.member.stop.run_until_cancelled(incoming.recv()).await {
         if message.payload.first() == Some(&repartition::messages::FAMILY) {
             let (context, Some(reply)) = (context.clone(), message.reply) else { continue };
             tracker.spawn(async move {
