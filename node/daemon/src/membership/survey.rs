@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
 use odgm_shard_protocol::object::NodeId;
+use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::RpcError;
 use odgm_transport::session::Declaration;
@@ -32,7 +33,7 @@ use uuid::Uuid;
 
 use self::copies::{Answer, Decision};
 use self::enforce::enforce;
-use self::known::{Survey, millis};
+use self::known::Survey;
 use self::lineage::Lineage;
 use self::presence::Presence;
 use self::starts::Phase;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -70,8 +71,4 @@ impl OtherClusters {
         nodes.insert(node.to_owned());
         *at = now;
     }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
