@@ -146,7 +146,7 @@ fn refuse_adds(disk: &LocalDisk, policy: &DiskPolicy) -> bool {
             let names: Vec<String> = blocking.iter().map(|node| map.name_of(*node)).collect();
             format!("the disks of other replicas, on {}, are nearly full", names.join(" and "))
         });
-        running.refuse_adds(reason.as_deref());
+        running.object.refuse_adds(reason.as_deref());
         refuses |= reason.is_some();
     }
     refuses

@@ -68,11 +68,6 @@ impl RunningReplica {
         self.limits.borrow().mode.is_visible()
     }
 
-    /// See [`ObjectShard::refuse_adds`].
-    pub(crate) fn refuse_adds(&self, reason: Option<&str>) {
-        self.object.refuse_adds(reason);
-    }
-
     /// Updates the settings, and notifies the shard if they changed.
     pub(crate) fn apply_settings(&self, wanted: Settings) {
         self.settings.send_if_modified(|settings| {
