@@ -149,7 +149,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 done = ask(&connected, &common, command) => done,
                 never = connected.report_wrong_root(&common) => match never {},
             };
-            let done = connected.explain(done).await;
+            let done = health::explain(&connected.client, done).await;
             connected.close().await;
             done.map_err(|failure| if is_one { failure } else { failure.without_rid() })?;
         }

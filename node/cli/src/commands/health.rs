@@ -62,8 +62,10 @@ pub(super) async fn status_without_majority(client: &GridClient) -> ClusterStatu
 }
 
 /// Adds the problems of the cluster to a failure that only reports an unknown outcome.
-pub(super) async fn explain(client: &GridClient, failure: Failure) -> Failure {
-    let Failure::Client(ClientError::Unknown { waited, mut last, rid }) = failure else { return failure };
+pub(super) async fn explain<T>(client: &GridClient, outcome: Result<T, Failure>) -> Result<T, Failure> {
+    let Err(Failure::Client(ClientError::Unknown { waited, mut last, rid })) = outcome else {
+        return outcome;
+    };
     // A command that failed before its timeout has its own explanation.
     let has_timed_out = last.is_none() || waited >= client.options().deadline;
     if has_timed_out && let Some(view) = availability(client).await.filter(|view| !view.problems.is_empty()) {
@@ -73,7 +75,7 @@ pub(super) async fn explain(client: &GridClient, failure: Failure) -> Failure {
             None => last = Some(Refusal::new(Code::Unavailable, problems)),
         }
     }
-    Failure::Client(ClientError::Unknown { waited, last, rid })
+    Err(Failure::Client(ClientError::Unknown { waited, last, rid }))
 }
 
 /// Members come before other nodes, and a majority before a minority. Among equal views, the one with more problems wins.

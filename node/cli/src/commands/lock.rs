@@ -24,10 +24,8 @@ use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: arguments::Lock) -> Result<u8, Failure> {
     let connected = Connected::open(common).await?;
-    let code = match with_lock(&connected.client, common.output, &arguments).await {
-        Err(failure) => Err(health::explain(&connected.client, failure).await),
-        code => code,
-    };
+    let code = with_lock(&connected.client, common.output, &arguments).await;
+    let code = health::explain(&connected.client, code).await;
     connected.close().await;
     code.map_err(Failure::without_rid)
 }

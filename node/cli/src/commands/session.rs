@@ -134,10 +134,7 @@ impl Connected {
             () = interrupted() => Err(Failure::Refused("interrupted".into())),
             never = connected.report_wrong_root(common) => match never {},
         };
-        let done = match done {
-            Ok(done) => Ok(done),
-            Err(failure) => Err(health::explain(&connected.client, failure).await.without_rid()),
-        };
+        let done = health::explain(&connected.client, done).await.map_err(Failure::without_rid);
         connected.close().await;
         done
     }
@@ -161,14 +158,6 @@ impl Connected {
             }
         }
         std::future::pending().await
-    }
-
-    /// Adds the problems of the cluster to the failure of a command that got no reply.
-    pub(super) async fn explain(&self, outcome: Result<(), Failure>) -> Result<(), Failure> {
-        match outcome {
-            Ok(()) => Ok(()),
-            Err(failure) => Err(health::explain(&self.client, failure).await),
-        }
     }
 
     /// Returns the roots of the nodes, from their liveliness tokens. Waits until at least one is visible.
