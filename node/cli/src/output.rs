@@ -34,6 +34,16 @@ pub enum Format {
     Json,
 }
 
+impl Format {
+    /// Returns the form of a result that this format prints.
+    pub(crate) fn select(self, text: String, json: &Value) -> String {
+        match self {
+            Format::Text => text,
+            Format::Json => json.to_string(),
+        }
+    }
+}
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {

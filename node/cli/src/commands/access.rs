@@ -31,10 +31,8 @@ pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
         }
         Verdict::Unknown => (false, format!("denied: no user or certificate is named {user}")),
     };
-    match format {
-        Format::Text => output::line(said)?,
-        Format::Json => output::line(json!({"allowed": allowed, "message": said}).to_string())?,
-    }
+    let shown = json!({"allowed": allowed, "message": said});
+    output::line(format.select(said, &shown))?;
     Ok(if allowed { output::DONE } else { output::REFUSED })
 }
 

@@ -168,10 +168,8 @@ async fn change_collection(
 
 pub(super) async fn finalize(client: &GridClient, format: Format) -> Result<(), Failure> {
     let done = client.admin("cluster", Some("finalize"), &[], None).await?;
-    Ok(output::line(match format {
-        Format::Text => format!("the upgrade is finalized: the cluster uses format {}", done["formats"]),
-        Format::Json => done.to_string(),
-    })?)
+    let text = format!("the upgrade is finalized: the cluster uses format {}", done["formats"]);
+    Ok(output::line(format.select(text, &done))?)
 }
 
 pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> Result<(), Failure> {
@@ -284,10 +282,7 @@ pub(super) fn show(format: Format, value: &Value) -> Result<(), Failure> {
 }
 
 fn show_aligned(format: Format, reply: &Value, order: &[&str]) -> Result<(), Failure> {
-    Ok(output::line(match format {
-        Format::Text => aligned::text(reply, order),
-        Format::Json => reply.to_string(),
-    })?)
+    Ok(output::line(format.select(aligned::text(reply, order), reply))?)
 }
 
 pub(super) fn show_list(format: Format, list: &Value, columns: &[&str], none: &str) -> Result<(), Failure> {

@@ -119,10 +119,8 @@ fn migrate(doctor: &Doctor, wanted: LayerMove, format: Format) -> Result<u8, Fai
             (json!(moved), summary)
         }
     };
-    output::line(match format {
-        Format::Json => shown.to_string(),
-        Format::Text => summary.unwrap_or_else(|| "the layer already uses this backend".to_owned()),
-    })?;
+    let summary = summary.unwrap_or_else(|| "the layer already uses this backend".to_owned());
+    output::line(format.select(summary, &shown))?;
     Ok(output::DONE)
 }
 

@@ -65,10 +65,8 @@ async fn hold(
     arguments: &arguments::Lock,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    output::line(match format {
-        Format::Text => format!("token {}", lock.token()),
-        Format::Json => json!({"token": lock.token(), "incarnation": incarnation(lock)}).to_string(),
-    })?;
+    let shown = json!({"token": lock.token(), "incarnation": incarnation(lock)});
+    output::line(format.select(format!("token {}", lock.token()), &shown))?;
     tokio::select! {
         _ = signals.next() => Ok(output::DONE),
         () = lock.lost() => {

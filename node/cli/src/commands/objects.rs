@@ -101,11 +101,7 @@ async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgume
             deleted += 1;
         }
     }
-    match format {
-        Format::Text => output::line(format!("deleted {deleted}"))?,
-        Format::Json => output::line(json!({"deleted": deleted}).to_string())?,
-    }
-    Ok(())
+    Ok(output::line(format.select(format!("deleted {deleted}"), &json!({"deleted": deleted})))?)
 }
 
 pub(super) async fn increment(
@@ -131,26 +127,20 @@ pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> 
 }
 
 fn acknowledged(format: Format, done: &client::Acknowledged) -> Result<(), Failure> {
-    match format {
-        Format::Text => output::line(format!("revision {}", done.revision))?,
-        Format::Json => {
-            let mut shown = json!({
-                "revision": done.revision,
-                "created_revision": done.created_revision,
-                "version": done.version,
-                "rid": done.rid,
-            });
-            if done.expires_unix_ms != 0 {
-                shown["expires_unix_ms"] = json!(done.expires_unix_ms);
-            }
-            if !done.value.is_empty() {
-                let (name, value) = output::value_json(&done.value);
-                shown[name] = value;
-            }
-            output::line(shown.to_string())?;
-        }
+    let mut shown = json!({
+        "revision": done.revision,
+        "created_revision": done.created_revision,
+        "version": done.version,
+        "rid": done.rid,
+    });
+    if done.expires_unix_ms != 0 {
+        shown["expires_unix_ms"] = json!(done.expires_unix_ms);
     }
-    Ok(())
+    if !done.value.is_empty() {
+        let (name, value) = output::value_json(&done.value);
+        shown[name] = value;
+    }
+    Ok(output::line(format.select(format!("revision {}", done.revision), &shown))?)
 }
 
 pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result<(), Failure> {

@@ -49,10 +49,7 @@ pub(super) fn summary(
 ) -> Result<(), Failure> {
     let seconds = (started.elapsed().as_secs_f64() * 1000.0).round() / 1000.0;
     fields["seconds"] = json!(seconds);
-    let line = match format {
-        Format::Text => format!("{text} in {seconds:.1} s"),
-        Format::Json => fields.to_string(),
-    };
+    let line = format.select(format!("{text} in {seconds:.1} s"), &fields);
     match stream {
         Stream::Stdout => output::read_or_not(output::line(line).map_err(Failure::from)),
         Stream::Stderr => {

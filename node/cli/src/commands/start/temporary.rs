@@ -53,8 +53,5 @@ impl Temporary {
 /// Returns the line that tells the caller how to reach the node.
 pub(super) fn greeting(config: &Configuration, http: &str, format: Format) -> String {
     let endpoint = config.zenoh.listen.first().map_or("", String::as_str);
-    match format {
-        Format::Text => endpoint.to_owned(),
-        Format::Json => json!({"endpoint": endpoint, "http": http}).to_string(),
-    }
+    format.select(endpoint.to_owned(), &json!({"endpoint": endpoint, "http": http}))
 }
