@@ -62,11 +62,8 @@ pub(super) async fn collection(
             index,
             rid,
         } => {
-            let body = match file {
-                Some(path) => {
-                    description::settings::<CollectionDefinition>(client, &name, Some(&path), &read(&path)?)
-                        .await?
-                }
+            let given = match &file {
+                Some(path) => read(path)?,
                 None => {
                     let mut capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
                     capture.iter_mut().for_each(|capture| capture.series = series);
@@ -80,11 +77,11 @@ pub(super) async fn collection(
                         ("indexes", (!index.is_empty()).then(|| json!(index))),
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-                    let given = Value::Object(given.collect()).to_string();
-                    description::settings::<CollectionDefinition>(client, &name, None, given.as_bytes())
-                        .await?
+                    Value::Object(given.collect()).to_string().into_bytes()
                 }
             };
+            let body =
+                description::settings::<CollectionDefinition>(client, &name, file.as_deref(), &given).await?;
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
         Collection::Update { name, file, rid } => {
