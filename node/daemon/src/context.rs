@@ -25,7 +25,6 @@ use crate::directory::enrolment::Enrolment;
 use crate::directory::identity::Identity;
 use crate::directory::stores::Stores;
 use crate::disk::local::LocalDisk;
-use crate::disk::state::DiskState;
 use crate::member::Member;
 use crate::membership::survey::known::{OtherClusters, Survey};
 use crate::repartition::state::Repartitions;
@@ -62,10 +61,11 @@ impl NodeContext {
         let disk = Arc::new(LocalDisk {
             member: member.clone(),
             stores: stores.clone(),
-            state: DiskState::default(),
             budget: budget.clone(),
             raft_router: RaftRouter::new(member.links.clone()),
             mst_router: MstRouter::with_liveness(member.liveness.clone()),
+            reclaim: Default::default(),
+            trim_wanted: Default::default(),
         });
         let factory = ShardFactory {
             node: member.node,

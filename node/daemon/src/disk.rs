@@ -4,5 +4,4 @@ pub(crate) mod local;
 pub(crate) mod reclaim;
 pub(crate) mod salvage;
 pub(crate) mod space;
-pub(crate) mod state;
 pub(crate) mod storage_health;

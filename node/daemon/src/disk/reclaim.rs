@@ -110,7 +110,7 @@ async fn while_short(disk: &LocalDisk) {
     loop {
         uptime::pause(pause).await;
         let began = Instant::now();
-        match disk.state.take_reclaim() {
+        match disk.take_reclaim() {
             Reclaim::Nothing => {}
             Reclaim::DeletedRows => rewrite_data(disk, &mut deleted).await,
             Reclaim::Everything => reclaim_everything(disk, &mut deleted).await,

@@ -69,7 +69,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         if refuses || policy.has_low_peers() {
             refuses = refuse_adds(disk, &policy);
         }
-        let for_follower = disk.state.trim_wanted.swap(false, Ordering::Relaxed);
+        let for_follower = disk.trim_wanted.swap(false, Ordering::Relaxed);
         let trims = for_follower || refuses || policy.reclaim == Reclaim::Everything;
         if trims && trimmed.replace(Instant::now()).is_none() {
             disk.member.shards.trim_history(&disk.member.records(), true);
@@ -85,7 +85,7 @@ fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
     disk.budget.set_room(policy.client_bytes, &reason);
     disk.raft_router.apply_disk_policy(policy);
     disk.mst_router.room().allow(policy.allowance.clone());
-    disk.state.want_reclaim(policy.reclaim);
+    disk.want_reclaim(policy.reclaim);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&disk.member.records()) < BOUNDED_COMMANDS {

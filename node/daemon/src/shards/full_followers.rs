@@ -71,7 +71,7 @@ async fn recover_follower(disk: &LocalDisk, running: &RunningReplica, node: Node
                 tracing::warn!(group = %running.group, %error, "failed to take a snapshot for a follower that is out of disk space");
             }
         }
-        (Fit::WithoutHistory, _) => disk.state.trim_wanted.store(true, Ordering::Relaxed),
+        (Fit::WithoutHistory, _) => disk.trim_wanted.store(true, Ordering::Relaxed),
         (Fit::Whole | Fit::TooLarge, _) => {}
     }
 }
