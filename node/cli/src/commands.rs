@@ -46,6 +46,7 @@ use arguments::{Access, Cluster, Collection, Command, Config, Snapshot};
 pub use arguments::{Cli, Common};
 
 use odgm_node_daemon::process::telemetry::{self, LogFormat, Program};
+use odgm_shard_client::GridClient;
 
 use crate::output::{self, Failure};
 
@@ -144,13 +145,13 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 _ => {}
             }
             let is_one = takes_one_rid(&command);
-            let connected = session::Connected::open(&common).await?;
+            let client = session::open(&common).await?;
             let done = tokio::select! {
-                done = ask(&connected, &common, command) => done,
-                never = connected.report_wrong_root(&common) => match never {},
+                done = ask(&client, &common, command) => done,
+                never = session::report_wrong_root(&client, &common) => match never {},
             };
-            let done = health::explain(&connected.client, done).await;
-            connected.close().await;
+            let done = health::explain(&client, done).await;
+            session::close(client).await;
             done.map_err(|failure| if is_one { failure } else { failure.without_rid() })?;
         }
     }
@@ -166,8 +167,8 @@ fn takes_one_rid(command: &Command) -> bool {
     }
 }
 
-async fn ask(connected: &session::Connected, common: &Common, mut command: Command) -> Result<(), Failure> {
-    let (client, format) = (&connected.client, common.output);
+async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Result<(), Failure> {
+    let format = common.output;
     if let Command::History(history) = &command
         && let Some(found) = Box::pin(series::find(client, history)).await?
     {

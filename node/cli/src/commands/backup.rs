@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::arguments::{Backup, Common};
 use super::progress::{self, Stream, Unit, counted};
-use super::session::Connected;
+use super::session;
 use super::signals::Signals;
 use crate::backup::{Catalog, Destination, Header, Location, NewBackup, Section, Tally, blocking};
 use crate::output::{self, Failure, Format};
@@ -85,7 +85,7 @@ async fn take(
             let to_prune = arguments.keep.map(|_| catalog);
             let copy =
                 async |client: &_| cluster::copy(client, &arguments.collections, backup, to_prune).await;
-            until(stop, Box::pin(Connected::run(common, copy))).await??
+            until(stop, Box::pin(session::run(common, copy))).await??
         }
     };
     let bytes = until(stop, blocking(|| writer.finish())).await?.map_err(failed(file))?;

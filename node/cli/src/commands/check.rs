@@ -11,7 +11,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::arguments::Common;
-use super::session::Connected;
+use super::session;
 use crate::output::{self, Failure, Format};
 
 /// Number of shards that are checked concurrently.
@@ -19,12 +19,12 @@ const CONCURRENCY: usize = 4;
 
 /// Checks one collection, or all collections and the system shard. Returns the exit code.
 pub(super) async fn run(common: &Common, collection: Option<CollectionName>) -> Result<u8, Failure> {
-    let connected = Connected::open(common).await?;
+    let client = session::open(common).await?;
     let reports = tokio::select! {
-        reports = check_all(&connected.client, collection) => reports,
-        never = connected.report_wrong_root(common) => match never {},
+        reports = check_all(&client, collection) => reports,
+        never = session::report_wrong_root(&client, common) => match never {},
     };
-    connected.close().await;
+    session::close(client).await;
     let reports = reports.map_err(Failure::without_rid)?;
     let worst = [ShardResult::NoMajority, ShardResult::Differs, ShardResult::Incomplete]
         .into_iter()

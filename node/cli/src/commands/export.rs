@@ -17,11 +17,11 @@ use self::merge::Merge;
 use self::table::Table;
 use super::arguments::{Common, Export, RecordFormat};
 use super::progress::{self, Stream, Unit, counted};
-use super::session::Connected;
+use super::session;
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failure> {
-    Connected::run(common, async |client| export(client, common.output, &arguments).await).await
+    session::run(common, async |client| export(client, common.output, &arguments).await).await
 }
 
 async fn export(client: &GridClient, format: Format, arguments: &Export) -> Result<(), Failure> {

@@ -38,7 +38,7 @@ use self::record::{MAX_VALUE_BYTES, Problem};
 use self::source::{Contents, Source};
 use super::arguments::{Common, Import, ImportHistory};
 use super::progress::{self, Stream, Unit, counted};
-use super::session::Connected;
+use super::session;
 use crate::output::{self, Failure, Format};
 
 /// Size at which the writes that were read are passed to the loader, and the number of such chunks in between.
@@ -49,7 +49,7 @@ pub(super) async fn run(common: &Common, arguments: Import) -> Result<(), Failur
     if arguments.file.as_os_str() == "-" && std::io::stdin().is_terminal() {
         return Err(Failure::Usage("standard input is a terminal; name a file, or use a pipe".into()));
     }
-    Connected::run(common, async |client| import(client, common.output, arguments).await).await
+    session::run(common, async |client| import(client, common.output, arguments).await).await
 }
 
 async fn import(client: &GridClient, format: Format, arguments: Import) -> Result<(), Failure> {

@@ -18,15 +18,15 @@ use self::guard::LOST;
 pub(super) use self::guard::execute;
 use super::arguments::{self, Common};
 use super::health;
-use super::session::Connected;
+use super::session;
 use super::signals::{FOR_THE_COMMAND, Signals};
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: arguments::Lock) -> Result<u8, Failure> {
-    let connected = Connected::open(common).await?;
-    let code = with_lock(&connected.client, common.output, &arguments).await;
-    let code = health::explain(&connected.client, code).await;
-    connected.close().await;
+    let client = session::open(common).await?;
+    let code = with_lock(&client, common.output, &arguments).await;
+    let code = health::explain(&client, code).await;
+    session::close(client).await;
     code.map_err(Failure::without_rid)
 }
 

@@ -18,7 +18,7 @@ use self::target::{State, Target};
 use super::arguments::{Common, Restore};
 use super::backup::{failed, report_omissions};
 use super::progress::{self, Stream, Unit, counted};
-use super::session::Connected;
+use super::session;
 use crate::backup::{self, Backup, Catalog, Identities, Location, blocking};
 use crate::output::{self, Failure};
 
@@ -36,7 +36,7 @@ pub(super) async fn run(common: &Common, arguments: Restore) -> Result<(), Failu
     } else {
         let targets = Target::select(&backup.header, &arguments)?;
         let restore = async |client: &_| Box::pin(restore(client, &backup, targets)).await;
-        report::restored(&file, &backup, &Connected::run(common, restore).await?)
+        report::restored(&file, &backup, &session::run(common, restore).await?)
     };
     fields["file"] = json!(file.to_string());
     report_omissions(common.output, &backup.header, &mut fields);

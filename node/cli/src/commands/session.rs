@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use odgm_node_mirror::driver::close;
 use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_transport::KeyExpr;
 use odgm_transport::login::Login;
@@ -84,101 +85,88 @@ pub(super) fn login(common: &Common) -> Result<Login, Failure> {
     Ok(Login { user, authorities: common.cacert.clone(), certificate })
 }
 
-/// A client with its session.
-pub(super) struct Connected {
-    pub(super) client: GridClient,
+/// Connects to the first endpoint that responds.
+pub(super) async fn open(common: &Common) -> Result<GridClient, Failure> {
+    let options = SessionOptions {
+        connect_timeout: Some(common.timeout),
+        ..SessionOptions::client(common.connect.clone()).login(&login(common)?)
+    };
+    let client = ClientOptions { deadline: common.timeout, ..ClientOptions::under(&common.root)? };
+    options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
+    match opened(common, &options, client).await {
+        Ok(client) => Ok(client),
+        Err(odgm_transport::Error::Credentials(problem)) => Err(Failure::Usage(problem)),
+        Err(odgm_transport::Error::Rejected(cause)) => {
+            let flags = [
+                ("CA certificate", " (--cacert)"),
+                ("client certificate", " (--cert and --key)"),
+                ("requires a login", " (--user and --password-file, or --cert and --key)"),
+            ];
+            let hint = flags.iter().find(|(about, _)| cause.contains(about)).map_or("", |(_, flags)| flags);
+            Err(Failure::Refused(format!("{cause}{hint}")))
+        }
+        Err(odgm_transport::Error::Session(said)) if listens(&common.connect).await == Some(true) => {
+            let said = format!(
+                "{said} The port is open but accepts no session: it may belong to another program or \
+                 protocol, or to a node that has reached its session limit"
+            );
+            Err(Failure::Unreachable(odgm_transport::Error::Session(said)))
+        }
+        Err(error) => Err(Failure::Unreachable(error)),
+    }
 }
 
-impl Connected {
-    /// Connects to the first endpoint that responds.
-    pub(super) async fn open(common: &Common) -> Result<Self, Failure> {
-        let options = SessionOptions {
-            connect_timeout: Some(common.timeout),
-            ..SessionOptions::client(common.connect.clone()).login(&login(common)?)
-        };
-        let client = ClientOptions { deadline: common.timeout, ..ClientOptions::under(&common.root)? };
-        options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
-        match opened(common, &options, client).await {
-            Ok(client) => Ok(Connected { client }),
-            Err(odgm_transport::Error::Credentials(problem)) => Err(Failure::Usage(problem)),
-            Err(odgm_transport::Error::Rejected(cause)) => {
-                let flags = [
-                    ("CA certificate", " (--cacert)"),
-                    ("client certificate", " (--cert and --key)"),
-                    ("requires a login", " (--user and --password-file, or --cert and --key)"),
-                ];
-                let hint =
-                    flags.iter().find(|(about, _)| cause.contains(about)).map_or("", |(_, flags)| flags);
-                Err(Failure::Refused(format!("{cause}{hint}")))
-            }
-            Err(odgm_transport::Error::Session(said)) if listens(&common.connect).await == Some(true) => {
-                let said = format!(
-                    "{said} The port is open but accepts no session: it may belong to another program or \
-                     protocol, or to a node that has reached its session limit"
-                );
-                Err(Failure::Unreachable(odgm_transport::Error::Session(said)))
-            }
-            Err(error) => Err(Failure::Unreachable(error)),
+/// Connects, runs a command that sends many requests, and closes the session. SIGINT and SIGTERM cancel
+/// the command, so that it removes its temporary files.
+pub(super) async fn run<T>(
+    common: &Common,
+    command: impl AsyncFnOnce(&GridClient) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let client = open(common).await?;
+    let done = tokio::select! {
+        done = command(&client) => done,
+        () = interrupted() => Err(Failure::Refused("interrupted".into())),
+        never = report_wrong_root(&client, common) => match never {},
+    };
+    let done = health::explain(&client, done).await.map_err(Failure::without_rid);
+    close(client).await;
+    done
+}
+
+/// Runs concurrently with a command. If the command is slow, warns when all visible nodes have a
+/// different root or when shards have no majority. The command continues, because the missing nodes may
+/// be starting.
+pub(super) async fn report_wrong_root(client: &GridClient, common: &Common) -> Infallible {
+    if common.output == Format::Text {
+        tokio::time::sleep(SILENCE).await;
+        let roots = roots(client).await.unwrap_or_default();
+        if !roots.is_empty() && !roots.contains(&common.root) {
+            let (wanted, found) = (&common.root, Vec::from_iter(roots));
+            say(&format!(
+                "no node has the root {wanted:?}; visible nodes have {found:?}. Use --root to select one"
+            ));
+        } else if let Some(view) = health::availability(client).await
+            && !view.without_majority.is_empty()
+        {
+            say(&format!("warning: {}", view.problems.join("; ")));
         }
     }
+    std::future::pending().await
+}
 
-    /// Connects, runs a command that sends many requests, and closes the session. SIGINT and SIGTERM cancel
-    /// the command, so that it removes its temporary files.
-    pub(super) async fn run<T>(
-        common: &Common,
-        command: impl AsyncFnOnce(&GridClient) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let connected = Connected::open(common).await?;
-        let done = tokio::select! {
-            done = command(&connected.client) => done,
-            () = interrupted() => Err(Failure::Refused("interrupted".into())),
-            never = connected.report_wrong_root(common) => match never {},
-        };
-        let done = health::explain(&connected.client, done).await.map_err(Failure::without_rid);
-        connected.close().await;
-        done
-    }
-
-    /// Runs concurrently with a command. If the command is slow, warns when all visible nodes have a
-    /// different root or when shards have no majority. The command continues, because the missing nodes may
-    /// be starting.
-    pub(super) async fn report_wrong_root(&self, common: &Common) -> Infallible {
-        if common.output == Format::Text {
-            tokio::time::sleep(SILENCE).await;
-            let roots = self.roots().await.unwrap_or_default();
-            if !roots.is_empty() && !roots.contains(&common.root) {
-                let (wanted, found) = (&common.root, Vec::from_iter(roots));
-                say(&format!(
-                    "no node has the root {wanted:?}; visible nodes have {found:?}. Use --root to select one"
-                ));
-            } else if let Some(view) = health::availability(&self.client).await
-                && !view.without_majority.is_empty()
-            {
-                say(&format!("warning: {}", view.problems.join("; ")));
-            }
+/// Returns the roots of the nodes, from their liveliness tokens. Waits until at least one is visible.
+async fn roots(client: &GridClient) -> Option<BTreeSet<String>> {
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+    let seen: LivenessHandler = Arc::new(move |token, _| {
+        if let Some((root, _)) = token.as_str().rsplit_once("/@live/node/") {
+            // The command may have finished.
+            let _ = sender.send(root.to_owned());
         }
-        std::future::pending().await
-    }
-
-    /// Returns the roots of the nodes, from their liveliness tokens. Waits until at least one is visible.
-    async fn roots(&self) -> Option<BTreeSet<String>> {
-        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        let seen: LivenessHandler = Arc::new(move |token, _| {
-            if let Some((root, _)) = token.as_str().rsplit_once("/@live/node/") {
-                // The command may have finished.
-                let _ = sender.send(root.to_owned());
-            }
-        });
-        let _watch = self.client.session().watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
-        let first = receiver.recv().await?;
-        tokio::time::sleep(PROBE_TIMEOUT).await;
-        Some(std::iter::from_fn(|| receiver.try_recv().ok()).chain([first]).collect())
-    }
-
-    /// Closes the session, without waiting long.
-    pub(super) async fn close(self) {
-        odgm_node_mirror::driver::close(self.client).await;
-    }
+    });
+    let _watch = client.session().watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
+    let first = receiver.recv().await?;
+    tokio::time::sleep(PROBE_TIMEOUT).await;
+    Some(std::iter::from_fn(|| receiver.try_recv().ok()).chain([first]).collect())
 }
 
 /// Completes on SIGINT or SIGTERM.

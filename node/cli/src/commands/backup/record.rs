@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::backup::Header;
 use crate::commands::arguments::Common;
-use crate::commands::session::Connected;
+use crate::commands::session;
 use crate::output::{self, Failure, Format};
 
 /// The backup is complete, so a cluster that has failed since must not delay the command for long.
@@ -31,7 +31,7 @@ pub(super) async fn record(common: &Common, header: &Header, objects: impl Fn(&s
         Ok::<_, Failure>(is_complete)
     };
     let quiet = Common { output: Format::Json, timeout: common.timeout.min(TIMEOUT), ..common.clone() };
-    Connected::run(&quiet, send).await.unwrap_or_else(|failure| {
+    session::run(&quiet, send).await.unwrap_or_else(|failure| {
         if common.output == Format::Text {
             output::say(&format!(
                 "warning: the backup is complete, but the cluster did not record it: {failure}"

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::api::{Api, Denied, Kind};
 use crate::commands::arguments::Common;
-use crate::commands::session::Connected;
+use crate::commands::session;
 use crate::output::say;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,9 +68,9 @@ fn report(message: &str) {
 /// Removes the nodes `NAME-N` with `N >= replicas`, the highest first, and waits until their replicas have moved. Several
 /// processes may do this at once.
 pub(super) async fn remove_from(common: &Common, name: &str, replicas: u64) -> anyhow::Result<()> {
-    let connected = Connected::open(common).await?;
-    let removed = remove(&connected.client, name, replicas).await;
-    connected.close().await;
+    let client = session::open(common).await?;
+    let removed = remove(&client, name, replicas).await;
+    session::close(client).await;
     removed
 }
 

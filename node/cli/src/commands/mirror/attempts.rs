@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::report::Report;
 use crate::commands::arguments::Common;
-use crate::commands::session::{Connected, interrupted};
+use crate::commands::session::{self, interrupted};
 use crate::output::{Failure, Format};
 
 /// Time after a signal for storing the position and releasing the lock.
@@ -43,8 +43,8 @@ pub(super) async fn run(
 pub(super) async fn connect(common: &Common, side: Side) -> Result<GridClient, Problem> {
     // In text format, opening prints its own progress, which would be repeated for every attempt.
     let quiet = Common { output: Format::Json, ..common.clone() };
-    Err(side.not_connected(match Box::pin(Connected::open(&quiet)).await {
-        Ok(connected) => return Ok(connected.client),
+    Err(side.not_connected(match Box::pin(session::open(&quiet)).await {
+        Ok(client) => return Ok(client),
         Err(Failure::Unreachable(error)) => Error::Unreachable(error.to_string()),
         Err(Failure::Refused(cause)) => Error::Stopped(cause),
         Err(other) => Error::Settings(other.to_string()),

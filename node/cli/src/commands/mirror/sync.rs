@@ -13,12 +13,12 @@ use super::attempts::{self, connect};
 use super::conflicts;
 use crate::commands::arguments::{Common, SyncArguments};
 use crate::commands::progress::{self, Stream, counted};
-use crate::commands::session::Connected;
+use crate::commands::session;
 use crate::output::Failure;
 
 pub(in crate::commands) async fn run(common: &Common, arguments: SyncArguments) -> Result<(), Failure> {
     let (Some(collection), false) = (&arguments.collection, arguments.conflicts) else {
-        return Connected::run(common, async |client| {
+        return session::run(common, async |client| {
             conflicts::print(client, common.output, &arguments).await
         })
         .await;
