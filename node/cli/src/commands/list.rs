@@ -1,8 +1,9 @@
 //! `odgm list`.
 
 use odgm_shard_client::{self as client, Find, GridClient, Lister, Selected, Totals};
+use odgm_shard_protocol::object::CollectionName;
 
-use super::arguments::{Consistency, List, PatternArgument};
+use super::arguments::{Consistency, List};
 use crate::output::{self, Failure, Format};
 
 /// Keys per page of a list.
@@ -26,7 +27,7 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         output::say(&format!("warning: {hint}"));
     }
     let chunks = if is_total { chunks } else { list.pattern.requested(chunks) };
-    let mut what = selected(&list.pattern, chunks, list.cons);
+    let mut what = Selected { consistency: consistency(list.cons), ..selected(collection, chunks) };
     if let Some(key) = list.pattern.key() {
         what.partition = Some(client.partition(collection, &key.key.object).await?);
     }
@@ -102,13 +103,14 @@ fn totals_text(format: Format, names: &[&str], totals: Totals) -> String {
     }
 }
 
-pub(super) fn selected(pattern: &PatternArgument, chunks: String, cons: Option<Consistency>) -> Selected {
+/// Selects the keys that match a pattern in all partitions, without their values.
+pub(super) fn selected(collection: &CollectionName, pattern: String) -> Selected {
     Selected {
-        collection: pattern.collection.clone(),
-        pattern: chunks,
+        collection: collection.clone(),
+        pattern,
         partition: None,
         values: false,
-        consistency: consistency(cons),
+        consistency: client::Consistency::Strongest,
         page: PAGE,
         find: None,
     }

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
-use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient, Selected};
+use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
 use odgm_shard_protocol::text;
@@ -92,8 +92,7 @@ pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) 
 /// concurrently may remain.
 async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
     let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
-    let mut lister =
-        client.list(Selected { values: false, ..selected(pattern, pattern.requested(chunks), None) });
+    let mut lister = client.list(selected(&pattern.collection, pattern.requested(chunks)));
     let mut deleted = 0_u64;
     while let Some(page) = lister.next_page().await? {
         for listed in page.objects.iter().filter(|listed| pattern.selects(&listed.key)) {

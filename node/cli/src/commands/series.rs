@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use odgm_node_daemon::json::{sample_time, step_time};
-use odgm_shard_client::{ClientError, Consistency, GridClient, Listed, Selected};
+use odgm_shard_client::{ClientError, GridClient, Listed, Selected};
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::capture::CapturedNames;
 
 use super::arguments::{History, KeyArgument};
+use super::list::selected;
 use crate::output::{self, Failure, Format};
 
 /// Samples per page.
@@ -56,15 +57,9 @@ pub(super) async fn print(
     (collection, key): (CollectionName, ObjectKey),
     history: &History,
 ) -> Result<(), Failure> {
-    let selected = Selected {
-        collection: collection.clone(),
-        pattern: format!("{key}/*"),
-        partition: Some(client.partition(&collection, &key.object).await?),
-        values: true,
-        consistency: Consistency::Strongest,
-        page: PAGE,
-        find: None,
-    };
+    let partition = Some(client.partition(&collection, &key.object).await?);
+    let selected =
+        Selected { partition, values: true, page: PAGE, ..selected(&collection, format!("{key}/*")) };
     let (start, stop) = (history.since.map_or(0, ntp64), history.until.map_or(u64::MAX, ntp64));
     let mut lister =
         client.list(selected).start(series::name(start).as_str()).stop(series::name(stop).as_str());

@@ -5,7 +5,7 @@ use std::io;
 use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
 use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
-use odgm_shard_client::{ClientError, Consistency, GridClient, Selected};
+use odgm_shard_client::{ClientError, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
 use serde::Deserialize;
@@ -15,6 +15,7 @@ use crate::backup::{
     BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Settings, Source, blocking,
 };
 use crate::commands::description;
+use crate::commands::list::selected;
 use crate::commands::progress::{self, Unit};
 use crate::output::{self, Failure};
 
@@ -101,15 +102,8 @@ async fn inspect(
     described: &Value,
 ) -> Result<Source, Failure> {
     let first_page = async |partition| {
-        let selected = Selected {
-            collection: name.clone(),
-            pattern: "**".to_owned(),
-            partition: Some(Partition(partition)),
-            values: false,
-            consistency: Consistency::Strongest,
-            page: 1,
-            find: None,
-        };
+        let selected =
+            Selected { partition: Some(Partition(partition)), page: 1, ..selected(name, "**".to_owned()) };
         let list = async || client.list(selected.clone()).next_page().await;
         Retry::copy(CopyOptions::default().max_outage).run(list).await
     };

@@ -3,13 +3,14 @@
 
 use base64::Engine;
 use odgm_shard_client::copy::{CopyOptions, Retry, Write};
-use odgm_shard_client::{Consistency, GridClient, Put, PutCondition, Result, Selected};
+use odgm_shard_client::{GridClient, Put, PutCondition, Result, Selected};
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value};
 use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
 
 use crate::backup::now_unix_ms;
 use crate::commands::import::objects::Piece;
+use crate::commands::list::selected;
 
 /// Maximum size of an object that is sent as a transaction in JSON.
 const JSON_BYTES: usize = 8 << 20;
@@ -30,15 +31,9 @@ impl<'a> Target<'a> {
 
     /// Returns the keys of an object, or at least `limit` of them.
     pub(super) async fn keys(&self, object: &ObjectId, limit: usize) -> Result<Vec<ObjectKey>> {
-        let selected = Selected {
-            collection: self.collection.clone(),
-            pattern: format!("{object}/**"),
-            partition: Some(self.client.partition(self.collection, object).await?),
-            values: false,
-            consistency: Consistency::Strongest,
-            page: limit,
-            find: None,
-        };
+        let partition = Some(self.client.partition(self.collection, object).await?);
+        let selected =
+            Selected { partition, page: limit, ..selected(self.collection, format!("{object}/**")) };
         retried(async || {
             let (mut lister, mut keys) = (self.client.list(selected.clone()), Vec::new());
             while keys.len() < limit
