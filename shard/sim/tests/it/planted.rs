@@ -48,7 +48,7 @@ fn a_vote_before_its_fsync_is_detected() {
 
 #[test]
 fn a_snapshot_without_request_ids_is_detected() {
-    finds(Bug::ForgetRequestIds, 11, "state machine safety");
+    finds(Bug::ForgetRequestIds, 2, "state machine safety");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_dropped_truncation_is_detected() {
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 47, "no failure without a fault");
+    finds(Bug::IgnoreFailedFsync, 18, "no failure without a fault");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() 
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 377);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 44);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_token_that_does_not_grow_is_detected() {
 
 #[test]
 fn a_waiter_that_is_overtaken_is_detected() {
-    finds_in_coordination(Bug::RepeatLosesPlace, 10, "first come, first served");
+    finds_in_coordination(Bug::RepeatLosesPlace, 1, "first come, first served");
 }
 
 #[test]
@@ -191,12 +191,12 @@ fn finds_by_clocks(bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(Bug::FollowerKeepsItsTime, 5, "leases");
+    finds_by_clocks(Bug::FollowerKeepsItsTime, 7, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(Bug::UnrecordedSteps, 5, "leases");
+    finds_by_clocks(Bug::UnrecordedSteps, 59, "leases");
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn a_transfer_loses_no_put_on_a_slow_link() {
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 21, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 32, "a majority serves");
     finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 12, "a majority serves");
 }
 
