@@ -173,7 +173,8 @@ impl LogClock {
         let expected = state.time.saturating_add(state.lag);
         state.time = match state.followed {
             _ if planted(Bug::FollowerKeepsItsTime) => state.time,
-            Some((known, at)) if Some(known) == term => {
+            // A step may be a pause of the leader's clocks, which this clock has already counted.
+            Some((known, at)) if Some(known) == term && taken == 0 => {
                 state.time.saturating_sub(ntp64((state.at - at) / DRIFT))
             }
             _ => time,

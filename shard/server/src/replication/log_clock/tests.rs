@@ -175,3 +175,12 @@ fn a_step_starts_each_batch_from_when_all_nodes_read_it_until_it_is_applied() {
     clock.confirm(NOW + HOUR, &[ClockStep { from: NOW, to: NOW + HOUR }]);
     assert_eq!(commands(), 0);
 }
+
+#[test]
+fn a_follower_does_not_count_a_pause_of_its_leader_twice() {
+    let clock = LogClock::new(0, &[], up(0), 1024);
+    let to = NOW + 9 * SECOND;
+    clock.follow(NOW, &[], Some(2), (NOW, up(0)));
+    clock.follow(to, &[ClockStep { from: NOW, to }], Some(2), (to, up(9)));
+    assert_eq!(clock.read(to, up(9)), to);
+}
