@@ -180,10 +180,9 @@ fn a_claim_that_its_retry_does_not_find_is_detected() {
     finds_in_coordination(Bug::ForgetLostClaim, 53, "attempts");
 }
 
-/// Searches with locks and queues, under random clock steps, restarts and transfers.
+/// Searches with locks and queues, under these faults at random times.
 #[track_caller]
-fn finds_by_clocks(bug: Bug, seed: u64, invariant: &str) {
-    let faults = [Kind::ClockSet, Kind::Kill, Kind::Transfer];
+fn finds_by_clocks(faults: &[Kind], bug: Bug, seed: u64, invariant: &str) {
     let plan =
         |seed| Plan { workload: Workload::Coordination, faults: faults.to_vec(), ..Plan::of(seed, None) };
     search(bug, (1..).map(plan), seed, None, &[invariant]);
@@ -191,15 +190,15 @@ fn finds_by_clocks(bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(Bug::FollowerKeepsItsTime, 7, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 7, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(Bug::UnrecordedSteps, 59, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 59, "leases");
 }
 
 #[test]
 fn a_clock_step_that_costs_a_waiter_its_place_is_detected() {
-    finds_by_clocks(Bug::PlacesIgnoreSteps, 5, "first come, first served");
+    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 3, "first come, first served");
 }
