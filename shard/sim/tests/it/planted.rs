@@ -92,7 +92,8 @@ fn a_stalled_log_time_is_detected() {
 
 #[test]
 fn trusting_a_restored_volume_is_detected() {
-    finds(Bug::TrustRestoredVolume, 106, "election safety");
+    let suits = |plan: &Plan| plan.faults.contains(&Kind::RestoredVolume);
+    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 106, "election safety", suits);
 }
 
 #[test]
