@@ -33,8 +33,9 @@ impl ClockStep {
         unix_ms(self.to.saturating_sub(self.from))
     }
 
-    /// Returns whether a deadline was set after this step, given the commit time of its key. An increment keeps the
-    /// deadline of an earlier write. A commit time can be slightly ahead of log time, hence the midpoint.
+    /// Returns whether a deadline was set after this step, given the commit time of its key. Before format 7, an
+    /// increment keeps the deadline of an earlier write.
+    /// A commit time can be slightly ahead of log time, hence the midpoint.
     pub(crate) fn precedes(&self, written: u64, deadline: u64) -> bool {
         written > self.from.midpoint(self.to) && deadline > unix_ms(self.to)
     }
@@ -80,9 +81,13 @@ impl Horizon {
 
     /// Returns whether a key has expired, given its commit time (NTP64) and its deadline.
     pub(crate) fn has_passed(&self, written: u64, deadline: u64) -> bool {
+        self.may_have_passed(deadline) && self.deadline(written, deadline) <= self.unix_ms
+    }
+
+    /// Converts the deadline of such a key to the current clock.
+    pub(crate) fn deadline(&self, written: u64, deadline: u64) -> u64 {
         let later = self.steps.iter().skip_while(|step| step.precedes(written, deadline));
-        self.may_have_passed(deadline)
-            && later.map(ClockStep::length_ms).sum::<u64>() <= self.unix_ms - deadline
+        later.map(ClockStep::length_ms).fold(deadline, u64::saturating_add)
     }
 }
 

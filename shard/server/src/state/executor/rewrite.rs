@@ -4,6 +4,7 @@ use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 
 use super::{Executor, Tried};
+use crate::Result;
 use crate::state::{Done, Refusal, merge_patch};
 
 impl Executor<'_, '_> {
@@ -35,23 +36,23 @@ impl Executor<'_, '_> {
             let (what, bytes) = ("the merged value".to_owned(), payload.len() as u64);
             return Ok(Err(Refusal::TooLarge { what, bytes, limit: max_bytes }));
         }
-        let (value, deadline) = match stored {
-            Some(stored) => (Value { payload, ..stored.value }, stored.expires_unix_ms),
-            None => (Value { payload, encoding: "application/json".to_owned(), attachment: None }, 0),
+        let value = match stored {
+            Some(stored) => Value { payload, ..stored.value },
+            None => Value { payload, encoding: "application/json".to_owned(), attachment: None },
         };
-        let deadline = if ttl_ms.is_some() { self.expires(ttl_ms) } else { deadline };
+        let deadline = if ttl_ms.is_some() { self.expires(ttl_ms) } else { self.kept_deadline(&key)? };
         self.set(key, value, deadline).map(Ok)
     }
 
     pub(super) fn increment(&mut self, key: ObjectKey, by: i64) -> Tried<Done> {
         let present = self.overlay.value(&key)?;
-        let (number, encoding, attachment, expires_unix_ms) = match present {
-            None => (Some(0), "text/plain".to_owned(), None, 0),
+        let (number, encoding, attachment) = match present {
+            None => (Some(0), "text/plain".to_owned(), None),
             Some(stored) => {
                 let text = std::str::from_utf8(&stored.value.payload).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
                 let value = &stored.value;
-                (number, value.encoding.clone(), value.attachment.clone(), stored.expires_unix_ms)
+                (number, value.encoding.clone(), value.attachment.clone())
             }
         };
         let bad = |reason: String| Ok(Err(Refusal::BadIncrement { reason }));
@@ -63,7 +64,16 @@ impl Executor<'_, '_> {
         };
         let payload = Bytes::from(sum.to_string());
         let value = Value { payload: payload.clone(), encoding, attachment };
-        let done = self.set(key, value, expires_unix_ms)?;
+        let deadline = self.kept_deadline(&key)?;
+        let done = self.set(key, value, deadline)?;
         Ok(Ok(Done { value: Some(payload), ..done }))
+    }
+
+    /// Returns the deadline that keeps the TTL of a key. Its new commit time hides the clock steps since the last one.
+    fn kept_deadline(&mut self, key: &ObjectKey) -> Result<u64> {
+        match self.overlay.value(key)?.map(|stored| (stored.time, stored.expires_unix_ms)) {
+            None | Some((_, 0)) => Ok(0),
+            Some((written, deadline)) => Ok(self.horizon()?.deadline(written, deadline)),
+        }
     }
 }

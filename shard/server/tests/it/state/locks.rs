@@ -169,3 +169,18 @@ fn a_place_keeps_its_duration_across_a_recorded_clock_step() {
         assert_eq!(fixture.text("dock").as_deref(), holder);
     }
 }
+
+#[test]
+fn a_merge_or_an_increment_keeps_the_ttl_across_a_recorded_clock_step() {
+    let merge = Step::Merge { key: key("a"), patch: "{}".into(), ttl_ms: None, max_bytes: 100 };
+    for rewrite in [Operation::conditional(merge, Condition::None), increment("a", 1)] {
+        let mut fixture = Fixture::new();
+        fixture.run(put("a", "1"));
+        let touched = fixture.run(Operation::Touch { key: key("a"), ttl_ms: Some(4_000_000) }).1;
+        fixture.step_clock();
+        for _ in 0..2 {
+            let rewritten = fixture.run(rewrite.clone()).1;
+            assert_eq!(rewritten[0].expires_unix_ms, touched[0].expires_unix_ms + 3_600_000);
+        }
+    }
+}
