@@ -226,7 +226,8 @@ impl ZenohSession {
     }
 
     /// While `condition` is true, new connections of this session and its followers with peers and routers carry
-    /// nothing, each for up to 3 s. Only the first call has an effect.
+    /// nothing, each for up to 3 s. Those of the followers are then closed unread, and dialed again.
+    /// Only the first call has an effect.
     pub fn hold_peers_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
         self.links.hold_while(condition);
     }

@@ -302,7 +302,7 @@ async fn a_new_follower_connection_survives_a_brief_loss_of_the_leading_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_routes_nothing_to_a_new_peer_while_its_leader_holds_peers() {
+async fn a_follower_exchanges_nothing_with_a_new_peer_while_its_leader_holds_peers() {
     let (nodes, clients, other) = (HeldPort::any(), HeldPort::any(), HeldPort::any());
     let own = session("a0", &nodes, None).await;
     let own_clients = session(&own.follower_id(), &clients, None).await;
@@ -319,8 +319,22 @@ async fn a_follower_routes_nothing_to_a_new_peer_while_its_leader_holds_peers() 
         }
     });
 
-    let peer = session("b1", &other, Some(&clients)).await;
+    let (sender, received) = std::sync::mpsc::channel();
+    let note = move |query: Query| _ = sender.send(query.key);
+    let _stale = own_clients.serve(&key("stale"), true, Arc::new(note)).expect("it is served");
+    let _own = serve(&own_clients, "own");
+
+    let options =
+        SessionOptions::cluster(vec![other.endpoint().to_owned()], vec![clients.endpoint().to_owned()]);
+    let peer = ZenohSession::open(&options.without_waiting(), "test").await.expect("a session opens");
     let _peer = serve(&peer, "peer");
+    while holds() {
+        let _replies = peer.call(Call::new(key("stale"), DEADLINE)).expect("it is asked");
+        assert!(ask(&own_clients, "peer").await.is_none() || !holds());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     answers(&own_clients, "peer").await;
-    assert!(!holds());
+    answers(&peer, "own").await;
+    // Only the last query can have been sent after the release.
+    assert!(received.try_iter().count() <= 1);
 }

@@ -151,13 +151,13 @@ impl TransportGuard {
         self.released.notify_waiters();
     }
 
-    /// Waits until new transports are released. zenoh meanwhile sends keep-alives over the transport, but does not read
-    /// from it or route to it. Closing it instead would cause a busy loop, because `closed_session` (zenoh,
-    /// net/runtime/orchestrator.rs) redials without a delay.
-    fn hold(&self) {
+    /// Waits until new transports are released, and returns whether this one was held. zenoh meanwhile sends
+    /// keep-alives over it, but does not read from it or route to it. Closing it at once would cause a busy loop, because
+    /// `closed_session` (zenoh, net/runtime/orchestrator.rs) redials without a delay.
+    fn hold(&self) -> bool {
         let leader = self.leader.get().and_then(|(_, leader)| leader.upgrade());
         let guard = leader.as_deref().unwrap_or(self);
-        let Some(holds) = guard.holds.get().filter(|holds| holds()) else { return };
+        let Some(holds) = guard.holds.get().filter(|holds| holds()) else { return false };
         let released = async {
             // The future is created first, so that it receives a notification that follows the check.
             while let (notified, true) = (guard.released.notified(), holds()) {
@@ -165,6 +165,7 @@ impl TransportGuard {
             }
         };
         let _ = ZRuntime::Net.block_in_place(async { tokio::time::timeout(LONGEST_HOLD, released).await });
+        true
     }
 
     /// Closes the transport with the given peer.
@@ -210,9 +211,11 @@ impl TransportEventHandler for TransportGuard {
             // zenoh opens a second transport with a peer only if the first one is not registered.
             tokio::spawn(async move { end(&unregistered).await });
         }
-        let tenure = self.succession.begin(&peer);
+        let mut tenure = self.succession.begin(&peer);
         if tenure.refusal.is_none() && peer.whatami != WhatAmI::Client {
-            self.hold();
+            // Until it has our declarations, the peer sends us every request, also those that another node serves.
+            let has_stale_requests = self.hold() && self.leader.get().is_some();
+            tenure.refusal = has_stale_requests.then_some("requests have waited in it after a pause");
         }
         let watched = Watched {
             tenure,
