@@ -38,6 +38,7 @@ struct Wall {
 #[derive(Debug)]
 struct Election {
     at: Duration,
+    node: u64,
     is_restarted: bool,
 }
 
@@ -68,7 +69,8 @@ impl ClockFaults {
     }
 
     pub(super) fn elected(&mut self, at: Spot) {
-        let election = Election { at: world::now(), is_restarted: self.restarted.contains(&at) };
+        let election =
+            Election { at: world::now(), node: at.node, is_restarted: self.restarted.contains(&at) };
         self.elections.entry(at.group).or_default().push(election);
     }
 
@@ -90,11 +92,15 @@ impl ClockFaults {
         let (earlier, during) = elections.split_at(elections.partition_point(|election| election.at < from));
         // A leader keeps the last reading of a clock that it no longer hears.
         let highest = self.highest_wall(earlier.last().map_or(from, |election| election.at), to);
-        let spread = highest - walls().map(|wall| wall.offset(to)).fold(0.0, f64::min);
+        let lowest = walls().map(|wall| wall.offset(to)).fold(0.0, f64::min);
+        let spread = highest - lowest;
         // No exception applies unless a wall clock is ahead of log time.
         let gap = |since| spread.min(highest - self.log_offsets(group, since, to).fold(highest, f64::min));
+        // A leader whose own clock is outvoted follows one of the others, depending on which it hears.
+        let leader = earlier.last().and_then(|election| self.walls.get(&election.node));
+        let own = leader.and_then(|walls| walls.iter().rfind(|wall| wall.since <= to));
         let follows_one_clock = during.is_empty()
-            && spread < UNNOTICED
+            && own.map_or(highest, |wall| wall.offset(to).max(highest)) - lowest < UNNOTICED
             && walls().all(|wall| wall.since < from || wall.set == 0.0);
         let mut exception = if follows_one_clock { 0.0 } else { gap(from).min(UNNOTICED) };
         for election in during {
