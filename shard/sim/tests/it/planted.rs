@@ -63,12 +63,12 @@ fn a_dropped_truncation_is_detected() {
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 18, "no failure without a fault");
+    finds(Bug::IgnoreFailedFsync, 11, "no failure without a fault");
 }
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds_among(Replication::Raft, Bug::ReuseReplicaId, 274, "leader completeness", |plan| {
+    finds_among(Replication::Raft, Bug::ReuseReplicaId, 83, "leader completeness", |plan| {
         plan.faults.contains(&Kind::Rebuild)
     });
 }
@@ -85,7 +85,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds_among(Replication::Raft, Bug::StandingLogTime, 213, "time to live", |plan| {
+    finds_among(Replication::Raft, Bug::StandingLogTime, 5, "time to live", |plan| {
         plan.faults.contains(&Kind::ClockSet)
     });
 }
@@ -93,7 +93,7 @@ fn a_stalled_log_time_is_detected() {
 #[test]
 fn trusting_a_restored_volume_is_detected() {
     let suits = |plan: &Plan| plan.faults.contains(&Kind::RestoredVolume);
-    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 106, "election safety", suits);
+    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 122, "election safety", suits);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
 
 #[test]
 fn a_follower_that_breaks_its_promise_is_detected() {
-    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 167);
+    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 31);
 }
 
 #[test]
@@ -113,12 +113,12 @@ fn a_lease_measured_from_a_late_reply_is_detected() {
 
 #[test]
 fn a_lease_based_on_the_leaders_own_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 164);
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 12);
 }
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 508);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 20);
 }
 
 #[test]
@@ -128,12 +128,12 @@ fn a_lease_on_a_clock_that_stops_is_detected() {
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 15, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 1, "one holder");
 }
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 12, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 1, "leases");
 }
 
 #[test]
@@ -143,22 +143,22 @@ fn a_token_that_does_not_grow_is_detected() {
 
 #[test]
 fn a_waiter_that_is_overtaken_is_detected() {
-    finds_in_coordination(Bug::RepeatLosesPlace, 1, "first come, first served");
+    finds_in_coordination(Bug::RepeatLosesPlace, 2, "first come, first served");
 }
 
 #[test]
 fn an_item_that_is_claimed_twice_at_once_is_detected() {
-    finds_in_coordination(Bug::ClaimStaysQueued, 3, "claims");
+    finds_in_coordination(Bug::ClaimStaysQueued, 4, "claims");
 }
 
 #[test]
 fn an_item_that_is_finished_twice_is_detected() {
-    finds_in_coordination(Bug::FinishAbsentItem, 20, "finished once");
+    finds_in_coordination(Bug::FinishAbsentItem, 23, "finished once");
 }
 
 #[test]
 fn an_item_that_is_never_offered_again_is_detected() {
-    finds_in_coordination(Bug::ForgetExpiredClaim, 3, "claims");
+    finds_in_coordination(Bug::ForgetExpiredClaim, 4, "claims");
 }
 
 #[test]
@@ -168,17 +168,17 @@ fn a_merge_that_loses_a_field_is_detected() {
 
 #[test]
 fn an_expiry_that_is_not_counted_is_detected() {
-    finds_in_coordination(Bug::ExpiryIsNoAttempt, 10, "attempts");
+    finds_in_coordination(Bug::ExpiryIsNoAttempt, 4, "attempts");
 }
 
 #[test]
 fn a_retry_without_a_delay_is_detected() {
-    finds_in_coordination(Bug::RetryAtOnce, 10, "attempts");
+    finds_in_coordination(Bug::RetryAtOnce, 4, "attempts");
 }
 
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
-    finds_in_coordination(Bug::ForgetLostClaim, 53, "attempts");
+    finds_in_coordination(Bug::ForgetLostClaim, 38, "attempts");
 }
 
 /// Searches with locks and queues, under these faults at random times.
@@ -191,15 +191,15 @@ fn finds_by_clocks(faults: &[Kind], bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 7, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 25, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 59, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 2, "leases");
 }
 
 #[test]
 fn a_clock_step_that_costs_a_waiter_its_place_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 3, "first come, first served");
+    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 6, "first come, first served");
 }

@@ -41,13 +41,13 @@ fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
 
 #[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
-    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 16, "lossless transfer");
+    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 5, "lossless transfer");
 }
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 32, "a majority serves");
-    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 12, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 1, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 7, "a majority serves");
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_disk_that_resumes_undoes_no_later_write() {
 
 #[test]
 fn a_damaged_replica_is_rebuilt() {
-    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 3, "progress");
+    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 9, "progress");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
         Bug::RidWindowInLogTime,
         Raft,
         &[Kind::ClockJump, Kind::Latency, Kind::Kill, Kind::Partition],
-        142,
+        15,
         "exactly once",
     );
 }
@@ -94,7 +94,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
     });
     // In a debug build, openraft asserts that the entries are consecutive.
     let invariants = ["no failure without a fault", "convergence"];
-    search(Bug::AppendAcrossPurge, plans, 11, None, &invariants);
+    search(Bug::AppendAcrossPurge, plans, 59, None, &invariants);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_rebuilt_replica_asks_again_for_its_promise() {
         shards: 1,
         ..Plan::of_kind(Mst, seed)
     });
-    search(Bug::RecallOnce, plans, 43, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
+    search(Bug::RecallOnce, plans, 23, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_sample_undoes_no_later_command() {
 
 #[test]
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
-    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 18, "the newest write wins");
+    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 3, "the newest write wins");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
     for (bug, scenario, hint) in [
         (Bug::SamplesByWallClock, Scenario::LateSampleWithAFastClock, 1),
         (Bug::SamplesByWallClock, Scenario::SnapshotWithAFastClock, 1),
-        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 30),
+        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 4),
     ] {
         let plans = (1..).map(|seed| Plan {
             faults: vec![Kind::SlowTransfer],
