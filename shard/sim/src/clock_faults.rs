@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::facts::Spot;
 use super::life::Life;
 use super::runtime::START_UNIX_SECS;
 use super::world;
@@ -23,8 +22,8 @@ pub(crate) struct ClockFaults {
     /// When each change was first applied, and the offset of its commit time then.
     commits: BTreeMap<u64, Vec<(Duration, f64)>>,
     elections: BTreeMap<u64, Vec<Election>>,
-    /// The replicas that have applied no current change since they started.
-    restarted: BTreeSet<Spot>,
+    /// The nodes and groups of the replicas that have applied no current change since they started.
+    restarted: BTreeSet<(u64, u64)>,
 }
 
 /// The wall clock of a node until it is next set or changes its rate.
@@ -58,29 +57,29 @@ impl Wall {
 
 impl ClockFaults {
     /// Must be called by the replica's process.
-    pub(super) fn started(&mut self, at: Spot) {
+    pub(super) fn started(&mut self, node: u64, group: u64) {
         let drift = Life::current().map_or(0.0, |life| life.rate() as f64 / 1e6 - 1.0);
-        self.change(at.node, Wall { drift, ..self.wall(at.node) });
-        self.restarted.insert(at);
+        self.change(node, Wall { drift, ..self.wall(node) });
+        self.restarted.insert((node, group));
     }
 
     pub(super) fn set(&mut self, node: u64, offset_ns: i64) {
         self.change(node, Wall { set: offset_ns as f64 / 1e9, ..self.wall(node) });
     }
 
-    pub(super) fn elected(&mut self, at: Spot) {
+    pub(super) fn elected(&mut self, node: u64, group: u64) {
         let election =
-            Election { at: world::now(), node: at.node, is_restarted: self.restarted.contains(&at) };
-        self.elections.entry(at.group).or_default().push(election);
+            Election { at: world::now(), node, is_restarted: self.restarted.contains(&(node, group)) };
+        self.elections.entry(group).or_default().push(election);
     }
 
     pub(super) fn committed(&mut self, group: u64, time: u64) {
         self.commits.entry(group).or_default().push((world::now(), offset_of(time)));
     }
 
-    pub(super) fn applied(&mut self, at: Spot, time: u64) {
-        if (offset_of(time) - self.wall(at.node).offset(world::now())).abs() < UNNOTICED {
-            self.restarted.remove(&at);
+    pub(super) fn applied(&mut self, node: u64, group: u64, time: u64) {
+        if (offset_of(time) - self.wall(node).offset(world::now())).abs() < UNNOTICED {
+            self.restarted.remove(&(node, group));
         }
     }
 

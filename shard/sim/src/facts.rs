@@ -241,24 +241,24 @@ impl Facts {
         }
         match &seen {
             Seen::Started { replica, vote, .. } => {
-                self.clocks.started(at);
+                self.clocks.started(at.node, at.group);
                 // A leader that restarts may continue its term.
                 if vote.is_some_and(|vote| vote.committed && vote.leader_id.voted_for == *replica) {
-                    self.clocks.elected(at);
+                    self.clocks.elected(at.node, at.group);
                 }
             }
             Seen::Opened => {
-                self.clocks.started(at);
-                self.clocks.elected(at);
+                self.clocks.started(at.node, at.group);
+                self.clocks.elected(at.node, at.group);
             }
             Seen::Voted { vote }
                 if vote.committed
                     && self.replicas.get(&at).is_some_and(|it| it.replica == vote.leader_id.voted_for) =>
             {
-                self.clocks.elected(at);
+                self.clocks.elected(at.node, at.group);
             }
             Seen::Changed { changes } => {
-                changes.last().into_iter().for_each(|last| self.clocks.applied(at, last.time))
+                changes.last().into_iter().for_each(|last| self.clocks.applied(at.node, at.group, last.time))
             }
             Seen::ClockSet { offset } => return self.clocks.set(at.node, *offset),
             _ => {}
