@@ -200,7 +200,13 @@ async fn state(session: &Session, collection: &str, partitions: &[Value], questi
     let described = ask(session, &format!("odgm/@admin/collections/{collection}"), None).await.one();
     let meta = ask(session, &format!("odgm/@meta/{collection}"), None).await.one();
     let parse = |sample: Sample| serde_json::from_slice::<Value>(&sample.payload().to_bytes()).unwrap();
-    json!({"described": parse(described), "meta": parse(meta), "indexed": indexed, "partitions": told})
+    // Version 0.3.0 also reported these fields without `op`, which the command line of 0.2.0 rejects.
+    let status = ask(session, &format!("odgm/@admin/collections/{collection}?op=status"), None).await.one();
+    let [mut described, status] = [described, status].map(parse);
+    for field in ["cluster", "origin"] {
+        described[field] = status[field].clone();
+    }
+    json!({"described": described, "meta": parse(meta), "indexed": indexed, "partitions": told})
 }
 
 async fn partition(session: &Session, collection: &str, number: usize, first: u64) -> Value {
