@@ -41,9 +41,14 @@ pub(crate) struct Header {
 pub(crate) struct Settings {
     pub(crate) name: String,
     pub(crate) partitions: u32,
+    #[serde(default = "default_replication")]
     pub(crate) replication: String,
     #[serde(flatten)]
     pub(crate) others: Map<String, Value>,
+}
+
+fn default_replication() -> String {
+    "raft".to_owned()
 }
 
 impl Settings {
