@@ -13,6 +13,7 @@ pub mod cursor;
 pub mod encode;
 mod encode_read;
 pub mod end;
+pub mod fleet;
 pub mod keys;
 pub mod limits;
 pub mod pack;
