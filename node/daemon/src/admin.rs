@@ -1,11 +1,12 @@
 //! `ROOT/@admin`: cluster administration. The node that serves the system shard handles requests for
-//! collections and nodes, and rejects keys that do not exist. Each shard handles requests about itself
+//! collections, nodes and robots, and rejects keys that do not exist. Each shard handles requests about itself
 //! ([`crate::shards::admin`]).
 
 pub(crate) mod auto_join;
 mod captures;
 pub(crate) mod collections;
 pub(crate) mod configured_collections;
+mod fleet;
 pub(crate) mod fuzz;
 pub(crate) mod handles;
 pub(crate) mod idempotent_request;
@@ -99,6 +100,11 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
         (["cluster"], Some("finalize")) => nodes::finalize(&admin.member, system).await,
         (["cluster"], Some(op @ ("losses" | "dismiss"))) => Ok(losses::list(admin, op == "dismiss").await),
+        (["fleet"], None | Some("list")) => admin.fleet.robots().map(|robots| json!(robots)),
+        (["fleet", robot, subset @ ..], Some("remove")) => {
+            fleet::remove(call, robot, &subset.join("/")).await
+        }
+        (["fleet", _, ..], op) => Err(request::unknown_op(op.unwrap_or_default(), "remove")),
         (["system"], Some("check")) => {
             check::check(&admin.consistency, SYSTEM_GROUP, request.parameter("rid")).await
         }
@@ -125,13 +131,13 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
         }
         (["cluster"], Some(op)) => Err(request::unknown_op(op, "status, finalize, losses or dismiss")),
-        (["collections" | "nodes"], Some(op)) => Err(request::unknown_op(op, "list")),
+        (["collections" | "nodes" | "fleet"], Some(op)) => Err(request::unknown_op(op, "list")),
         (["shards", collection, partition], _) => {
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))
         }
         _ => {
-            let allowed =
-                "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION, system";
+            let allowed = "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION, \
+                           system, fleet[/ROBOT]";
             Err(Refusal::new(Code::InvalidKey, format!("valid keys under @admin/ are {allowed}")))
         }
     }

@@ -25,6 +25,7 @@ use crate::directory::enrolment::Enrolment;
 use crate::directory::identity::Identity;
 use crate::directory::stores::Stores;
 use crate::disk::local::LocalDisk;
+use crate::fleet::Fleet;
 use crate::member::Member;
 use crate::membership::survey::known::{OtherClusters, Survey};
 use crate::repartition::state::Repartitions;
@@ -104,6 +105,7 @@ impl NodeContext {
             member: member.clone(),
             clients: clients.clone(),
             consistency: host.consistency.clone(),
+            fleet: Arc::new(Fleet::new(member.clone())),
             repartitions: Arc::new(Repartitions::new(member.clone(), client.clone())),
             survey: survey.clone(),
             stores,

@@ -18,4 +18,4 @@ mod storage;
 pub(crate) mod tick;
 pub(crate) mod view;
 
-pub use crate::reports::{mirrors, overview, report};
+pub use crate::reports::{fleet, mirrors, overview, report};

@@ -18,6 +18,7 @@ mod admin;
 pub mod clients;
 pub mod consistency;
 mod disk;
+mod fleet;
 pub mod membership;
 mod repartition;
 mod shards;

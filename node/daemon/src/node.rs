@@ -39,6 +39,7 @@ use crate::directory::identity::{Identity, Membership};
 use crate::directory::installation;
 use crate::directory::vote_promise::VotePromise;
 use crate::disk::{reclaim, salvage, space, storage_health};
+use crate::fleet;
 pub use crate::health::checks::Check;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::{checks, status};
@@ -286,6 +287,7 @@ impl Node {
         self.context.host.stores.storage.stop_waiting();
         let failed = self.context.member.failure.borrow().is_some();
         if !failed {
+            Box::pin(self.context.admin.fleet.flush()).await;
             tracing::info!("transferring leadership to other nodes");
             leadership::transfer_all_leadership(&self.context.member).await;
         }
@@ -398,6 +400,8 @@ async fn join_cluster(
     tasks.spawn(background::expire_reports(host.consistency.clone()));
     tasks.spawn(configured_collections::create(member.clone()));
     tasks.spawn(admin::serve(context.admin.clone()));
+    let reports = fleet::serve(context.admin.fleet.clone(), context.clients.clone());
+    tasks.spawn(member.stop.clone().run_until_cancelled_owned(reports));
     tasks.spawn(auto_join::follow(context.admin.clone()));
     tasks.spawn(member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())));
     tasks.spawn(meta::serve(member.clone(), host.volume.clone(), host.client.clone()));

@@ -2,6 +2,7 @@
 
 pub(crate) mod applications;
 pub mod consistency;
+pub mod fleet;
 pub mod mirrors;
 pub mod overview;
 pub(crate) mod progress;

@@ -6,6 +6,7 @@ use crate::clients::endpoint::ClientEndpoint;
 use crate::clients::request::AdminRequest;
 use crate::consistency::state::Consistency;
 use crate::directory::stores::Stores;
+use crate::fleet::Fleet;
 use crate::member::Member;
 use crate::member::system::SystemShard;
 use crate::membership::survey::known::Survey;
@@ -17,6 +18,7 @@ pub(crate) struct Admin {
     pub(crate) member: Arc<Member>,
     pub(crate) clients: Arc<ClientEndpoint>,
     pub(crate) consistency: Arc<Consistency>,
+    pub(crate) fleet: Arc<Fleet>,
     pub(crate) repartitions: Arc<Repartitions>,
     pub(crate) survey: Arc<Survey>,
     pub(crate) stores: Arc<Stores>,

@@ -265,6 +265,14 @@ paths:
       summary: Finalize an upgrade, or dismiss the losses
       parameters: [{name: op, in: query, required: true, example: finalize, schema: {type: string, enum: [finalize, dismiss]}}]
       responses: *reported
+  /odgm/@admin/fleet:
+    get:
+      operationId: listRobots
+      summary: List the robots with their syncs and mirrors
+      responses:
+        "200": {description: The robots, content: {application/json: {schema: {type: array, items: {type: object}}}}}
+        4XX: *refused
+        5XX: *refused
   /odgm/@admin/health:
     get:
       operationId: getHealth

@@ -7,11 +7,17 @@ use serde::{Deserialize, Serialize};
 use crate::Result;
 use crate::cluster::answers::Answers;
 pub use crate::cluster::records::Revised;
+use odgm_shard_protocol::model::NameRange;
 use odgm_shard_protocol::object::{CollectionName, NodeId, Partition};
 
 use crate::cluster::records::{self, Counters, Phase};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord};
 use crate::state::{Mode, ObjectView, Selection};
+
+/// The object of the system shard whose entries are the reports of robots. It is not a part of the [`ClusterMap`].
+pub const FLEET_OBJECT: &str = "fleet";
+/// The first cluster format with that object. Earlier versions reject it as an unknown record.
+pub const FLEET_FORMAT: u32 = 7;
 
 /// All records of the system shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -55,7 +61,11 @@ impl ClusterMap {
     /// Fails if the view cannot be read or holds a record that this build does not understand.
     pub fn read(view: &ObjectView) -> Result<Self> {
         let mut map = ClusterMap { revision: view.revision(), ..ClusterMap::default() };
-        for item in view.list(&Selection::all(), None) {
+        // Ids contain no control characters, so only the fleet lies between these ranges.
+        let before = Selection::all().within(NameRange { start: None, stop: Some(FLEET_OBJECT.to_owned()) });
+        let after =
+            Selection::all().within(NameRange { start: Some(format!("{FLEET_OBJECT} ")), stop: None });
+        for item in view.list(&before, None).chain(view.list(&after, None)) {
             let (key, row) = item?;
             let name = key.object.as_str();
             let unknown =

@@ -97,6 +97,13 @@ impl Keys {
                 }
             }
         }
+        // Whoever can sync or mirror objects may report that. The reply contains nothing.
+        if grant.allow.iter().any(|permission| matches!(permission, Permission::Read | Permission::Write)) {
+            let fleet = plane("@fleet");
+            self.asked.extend(grant.objects.is_empty().then(|| whole(&fleet)));
+            self.asked.extend(grant.objects.iter().map(|prefix| format!("{fleet}/{collection}/{prefix}$*")));
+            self.served.push(plane("@fleet/**"));
+        }
         // Any permission on a collection also allows reading its partitioning and seeing which nodes and
         // shards are live.
         self.served.extend([plane("@meta/*"), plane("@admin/**")]);
@@ -127,6 +134,7 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@live/**",
         "@admin/**",
         "@cluster/**",
+        "@fleet/**",
     ];
     planes
         .iter()
@@ -206,6 +214,26 @@ mod tests {
             "@ev/robots/**",
         ] {
             assert!(!includes(&keys.asked, &format!("odgm/{other}")), "{other}");
+        }
+    }
+
+    #[test]
+    fn reading_or_writing_objects_allows_reports_about_only_those() {
+        let paths = ["twins/r7:", "twins/r7:arm", "twins/r", "twins", "logs/r7:"];
+        for (granted, allowed) in [
+            (keys("twins", &[], &[Permission::Events, Permission::Admin]), 0),
+            (keys("twins", &["r7:"], &[Permission::Read]), 2),
+            (keys("twins", &[], &[Permission::Write]), 4),
+            (keys(ALL, &[], &[Permission::Read]), 5),
+        ] {
+            for (index, path) in paths.iter().enumerate() {
+                assert_eq!(
+                    includes(&granted.asked, &format!("odgm/@fleet/{path}")),
+                    index < allowed,
+                    "{path}"
+                );
+            }
+            assert!(!includes(&granted.asked, "odgm/@admin/fleet"));
         }
     }
 

@@ -12,7 +12,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 /// All keys that clients use under the root. `**` does not match segments that begin with `@`.
-const CLIENT_KEYS: [&str; 6] = ["**", "@cmd/**", "@near/**", "@ev/**", "@meta/**", "@admin/**"];
+const CLIENT_KEYS: [&str; 7] = ["**", "@cmd/**", "@near/**", "@ev/**", "@meta/**", "@admin/**", "@fleet/**"];
 
 #[derive(Debug)]
 pub(super) struct RefusingSession {
