@@ -13,6 +13,7 @@ mod demo;
 mod description;
 mod doctor;
 mod export;
+mod fleet;
 pub(crate) mod fuzz;
 mod health;
 mod import;
@@ -162,7 +163,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
 fn takes_one_rid(command: &Command) -> bool {
     match command {
         Command::Delete(delete) => matches!(delete.keys.as_slice(), [key] if key.key().is_some()),
-        Command::Snapshot(_) => false,
+        Command::Snapshot(_) | Command::Fleet { .. } => false,
         _ => true,
     }
 }
@@ -193,6 +194,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         }
         Command::Cluster(Cluster::Finalize) => administration::finalize(client, format).await,
         Command::Cluster(Cluster::Losses { dismiss }) => losses::run(client, format, dismiss).await,
+        Command::Fleet { command } => Box::pin(fleet::run(client, common, command)).await,
         Command::Node(command) => administration::node(client, format, command).await,
         Command::Shard(command) => administration::shard(client, format, command).await,
         Command::Snapshot(Snapshot::List { shard }) => snapshot::list(client, format, &shard).await,

@@ -4,6 +4,7 @@ mod administration;
 mod backup;
 mod contexts;
 mod dashes;
+mod fleet;
 mod groups;
 mod help;
 mod keys;
@@ -35,6 +36,7 @@ use crate::output::Format;
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot, Status};
 pub(super) use backup::{Backup, Restore};
 pub(super) use contexts::{Context, file as contexts_file};
+pub(super) use fleet::Fleet;
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
@@ -219,6 +221,12 @@ pub enum Command {
     Mirror(Mirror),
     /// Keep objects equal with another cluster in both directions, also across outages.
     Sync(SyncArguments),
+    /// List the robots that sync with this cluster, wait until they have a value, or remove one.
+    Fleet {
+        /// Without a command, the robots are listed.
+        #[command(subcommand)]
+        command: Option<Fleet>,
+    },
     /// Turn the data of one stopped node into a working cluster, after the other nodes were lost.
     Recover(Recover),
     /// Show the health of the cluster, its nodes and its shards, as `cluster status` does.

@@ -7,7 +7,7 @@ use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
-use super::arguments::{Command, KeyArgument, PatternArgument};
+use super::arguments::{Command, Fleet, KeyArgument, PatternArgument};
 use crate::output::Failure;
 
 /// Replaces the own names in a command by the stored keys.
@@ -20,6 +20,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Touch(touch) => (vec![&mut touch.key], vec![]),
         Command::Merge(merge) => (vec![&mut merge.key], vec![]),
         Command::History(history) => (vec![&mut history.key], vec![]),
+        Command::Fleet { command: Some(Fleet::Wait { key }) } => (vec![key], vec![]),
         Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
         // Bounds refer to stored names.
         Command::List(list) if list.start.is_some() || list.stop.is_some() => {
