@@ -256,6 +256,29 @@ def test_the_console_shows_the_application(nodes: list[Node], grid: odgm.Grid, s
         assert not errors
 
 
+def test_the_console_shows_the_fleet(nodes: list[Node], session: zenoh.Session) -> None:
+    sync = {"secret": "7" * 32, "name": MARKUP, "kind": "sync", "version": "9.9.9", "lag_ms": 7_200_000}
+    payload = json.dumps(sync | {"conflicts": 5, "refused": 1, "refused_keys": [f"r9:{LONG_ID}"], "problem": "r9:map"})
+    until(lambda: any(reply.ok for reply in session.get("odgm/@fleet/orders/r9:", payload=payload)))
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
+        page, errors = browser.new_page(), []
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        row = page.get_by_role("table", name="Robots").get_by_role("row").filter(has_text=MARKUP)
+        page.goto(f"{nodes[1].url}/#/applications")
+        expect(page.get_by_role("heading", name="Applications")).to_be_visible()
+        page.get_by_role("link", name="Fleet", exact=True).click()
+        cells = [MARKUP, "orders/r9:", "9.9.9", LONG_ID, "ago", "2 h", "d behind", "1", "5"]
+        expect(row.locator("td")).to_contain_text(cells)
+        for width in 390, 1280:
+            page.set_viewport_size({"width": width, "height": 800})
+            assert page.evaluate("document.documentElement.scrollWidth") <= width
+        page.goto(f"{nodes[2].url}/#/fleet")
+        expect(row).to_contain_text("the problem is hidden")
+        assert "r9:" not in nodes[2].http("/console/fleet") + "".join(node.http("/metrics") for node in nodes)
+        assert not errors
+
+
 def test_syncs_show_on_the_robot(nodes: list[Node], tmp_path: Path) -> None:
     robot = Node(tmp_path)
     robot.config["http"]["data"] = True
@@ -286,3 +309,4 @@ def test_roles_decide_who_sees_ids(tmp_path: Path) -> None:
         for user, expected in (None, 401), ("reader", 403), ("operator", 200), ("tenant", 200):
             status, text = fetch(node, "/console/applications", user=user)
             assert (status, "secret" in text, '"held":1' in text) == (expected, False, expected == 200), user
+            assert fetch(node, "/console/fleet", user=user)[0] == expected, user

@@ -43,6 +43,8 @@ CASES = {
     "OdgmQuotaNearlyReached": ("odgm_quota_used_ratio", "0.8x180", "0.95x180"),
     "OdgmQueueItemsFailed": ('odgm_queue_items,state="failed"', "0x180", "1x180"),
     "OdgmMirrorLagging": ("odgm_mirror_lag_seconds", "75x180", "0+60x180"),
+    "OdgmRobotLagging": ("odgm_fleet_lag_seconds", "30x176 3000x3", "0+60x180"),
+    "OdgmRobotHasProblems": ("odgm_fleet_problems", "0x170 1x9", "1x180"),
     "OdgmBackupOverdue": ("odgm_backup_timestamp_seconds", "0x180", "-200000x180"),
     "OdgmAccessProblems": ("odgm_access_problems", "0x180", "1x180"),
     "OdgmCertificateExpiring": ("odgm_certificate_expiry_timestamp_seconds", "9000000x180", "900000x180"),

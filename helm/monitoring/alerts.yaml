@@ -110,6 +110,18 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A mirror into {{ $labels.collection }} is more than 15 minutes behind." }
+      - alert: OdgmRobotLagging
+        expr: >-
+          max by (namespace, job, robot, id) (odgm_fleet_lag_seconds{job=~".*odgm.*"}) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Robot {{ $labels.robot }} is more than 15 minutes behind." }
+      - alert: OdgmRobotHasProblems
+        expr: >-
+          max by (namespace, job, robot, id) (odgm_fleet_problems{job=~".*odgm.*"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "Robot {{ $labels.robot }} cannot pass on all changes." }
       - alert: OdgmBackupOverdue
         expr: >-
           time() - max by (namespace, job, collection) (odgm_backup_timestamp_seconds{job=~".*odgm.*"}) > 2 * 86400

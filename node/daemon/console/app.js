@@ -6,6 +6,7 @@ import { applications } from "./applications.js";
 import { browse } from "./browse.js";
 import { collections } from "./collections.js";
 import { card, empty, failure, fill, h, update } from "./dom.js";
+import { fleet } from "./fleet.js";
 import { logIn } from "./login.js";
 import { object } from "./object.js";
 import { overview } from "./overview.js";
@@ -26,13 +27,14 @@ const POLL_MS = 1000;
 const THEME = "odgm.theme";
 /** These views are functions of the overview, and are drawn again at each poll. */
 const LIVE = new Map(Object.entries({ overview, partitions, collections }));
-/** These also need the report of the applications, which the nodes assemble only while such a view is open. */
-const REPORTS = new Map(Object.entries({ applications, activity }));
+/** These also need a report, which the nodes assemble only while such a view is open. */
+const REPORTS = new Map(Object.entries({ applications, activity, fleet }));
+const SOURCES = { applications: "console/applications", activity: "console/applications", fleet: "console/fleet" };
 const DATA = new Map(Object.entries({ browse, object, tail }));
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", offline: "bad" };
 
 const main = document.getElementById("view");
-const state = { session: undefined, cluster: undefined, report: undefined, error: undefined, view: new AbortController() };
+const state = { session: undefined, cluster: undefined, reports: {}, error: undefined, view: new AbortController() };
 
 /** @type {() => [string, URLSearchParams]} */
 function place() {
@@ -42,8 +44,9 @@ function place() {
 
 /** @type {() => void} */
 function drawLive() {
-  const { cluster, report, error } = state;
+  const { cluster, error } = state;
   const [name, query] = place();
+  const report = state.reports[SOURCES[name]];
   const word = error?.status === 0 ? "offline" : cluster?.state;
   const badge = document.getElementById("state");
   Object.assign(badge, { hidden: !word, textContent: word, className: `badge ${TONES[word]}` });
@@ -82,17 +85,18 @@ function open() {
     fill(main, DATA.get(name)({ session, cluster, collection, query, signal: state.view.signal }));
   }
   drawLive();
-  if (REPORTS.has(name) && !state.report) poll().then(drawLive);
+  if (REPORTS.has(name) && !state.reports[SOURCES[name]]) poll().then(drawLive);
   if (focused) ([...main.querySelectorAll("[name]")].find(({ name }) => name === focused.name) ?? main).focus();
 }
 
 /** @type {() => Promise<void>} */
 async function poll() {
   try {
-    const [signal, needsReport] = [AbortSignal.timeout(5000), () => REPORTS.has(place()[0])];
-    const [cluster, report] = await Promise.all([json("console/overview", signal), needsReport() && json("console/applications", signal)]);
+    const [signal, source] = [AbortSignal.timeout(5000), SOURCES[place()[0]]];
+    const [cluster, report] = await Promise.all([json("console/overview", signal), source && json(source, signal)]);
     // The view may have changed during the requests.
-    Object.assign(state, { cluster, report: needsReport() && (report || state.report), error: undefined });
+    if (source === SOURCES[place()[0]]) state.reports = source ? { [source]: report } : {};
+    Object.assign(state, { cluster, error: undefined });
   } catch (error) {
     if (error.status === 401) location.reload();
     state.error = error;

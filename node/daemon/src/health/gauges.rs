@@ -2,6 +2,7 @@
 //! or a removed node disappear.
 
 mod applications;
+mod fleet;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,6 +70,7 @@ fn set_from_memory(context: &NodeContext) {
     gauge!("odgm_inflight_bytes").set(context.host.budget.taken_bytes() as f64);
     usage::metrics().for_each(|(name, value)| gauge!(name).set(value));
     applications::set_from_snapshot(node);
+    fleet::set(context.admin.fleet.robots().unwrap_or_default());
     let leaderless =
         |collection: &str| gauge!("odgm_partitions_leaderless", "collection" => collection.to_owned());
     for (name, collection) in &node.records.collections {

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Extension, Query, Request, State};
@@ -15,11 +16,15 @@ use serde_json::{Value, json};
 use super::caller::Caller;
 use super::error::Result;
 use super::seats::Seat;
-use super::site::Site;
+use super::site::{Site, Visitor};
 use crate::clients::access::User;
 use crate::config::DataAccess;
 use crate::context::activity::INTERVALS;
 use crate::health::assembly;
+use crate::reports::fleet::Robot;
+
+/// How long to wait for the list of robots. The page abandons its request after 5 s.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The console loads only its own files, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
@@ -33,7 +38,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files! {
     "activity.js" "api.js" "app.js" "applications.js" "browse.js" "chart.js" "collections.js" "console.css"
-    "coordination.js" "dom.js" "editor.js" "format.js" "icon.svg" "listing.js" "login.js" "object.js"
+    "coordination.js" "dom.js" "editor.js" "fleet.js" "format.js" "icon.svg" "listing.js" "login.js" "object.js"
     "objects.css" "overview.js" "partitions.js" "report.js" "series.js" "stored.js" "tail.js" "value.js"
 };
 
@@ -53,6 +58,7 @@ pub(super) fn router() -> Router<Arc<Site>> {
         .route("/console/session", get(session))
         .route("/console/overview", get(cluster))
         .route("/console/applications", get(applications))
+        .route("/console/fleet", get(fleet))
         .route_layer(map_request(admit))
 }
 
@@ -96,11 +102,31 @@ async fn applications(
 ) -> Result<Json<Value>> {
     let (visitor, keys) = (site.admit(&caller, &headers).await?, &site.client.options().keys);
     visitor.check_query(&keys.admin(&["health"])?)?;
-    let may_read = |collection: &str| {
-        let objects = format!("{}/{collection}/*/**", keys.root());
-        site.data != DataAccess::Off
-            && odgm_transport::keyexpr::new(objects.as_str())
-                .is_ok_and(|key| visitor.check_query(key).is_ok())
+    let is_readable = |collection: &str| may_read(&site, &visitor, collection);
+    Ok(Json(assembly::applications::document(&site.context, is_readable).await))
+}
+
+/// Needs the same permissions as the applications. `robots` is null if no node lists them.
+async fn fleet(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Json<Value>> {
+    let visitor = site.admit(&caller, &headers).await?;
+    visitor.check_query(&site.client.options().keys.admin(&["fleet"])?)?;
+    let asking = Box::pin(site.client.admin("fleet", None, &[], None));
+    let mut robots = match tokio::time::timeout(FLEET_TIMEOUT, asking).await {
+        Ok(Ok(reply)) => serde_json::from_value::<Vec<Robot>>(reply).ok(),
+        _ => None,
     };
-    Ok(Json(assembly::applications::document(&site.context, may_read).await))
+    for robot in robots.iter_mut().flatten() {
+        robot.redact(|collection| may_read(&site, &visitor, collection));
+    }
+    Ok(Json(json!({"robots": robots})))
+}
+
+fn may_read(site: &Site, visitor: &Visitor, collection: &str) -> bool {
+    let objects = format!("{}/{collection}/*/**", site.client.options().keys.root());
+    site.data != DataAccess::Off
+        && odgm_transport::keyexpr::new(objects.as_str()).is_ok_and(|key| visitor.check_query(key).is_ok())
 }

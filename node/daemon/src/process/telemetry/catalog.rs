@@ -86,6 +86,29 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         "Greatest lag of the syncs of the collection that run as commands",
     ),
     (
+        "odgm_fleet_robots",
+        "state",
+        "Robots that have reported to this cluster, by the worst state of their syncs and mirrors",
+    ),
+    (
+        "odgm_fleet_lag_seconds",
+        "robot, id",
+        "Greatest lag of a robot's syncs and mirrors, or the time since the last report during a first copy",
+    ),
+    (
+        "odgm_fleet_last_contact_seconds",
+        "robot, id",
+        "Longest time since one of a robot's syncs and mirrors last reported",
+    ),
+    ("odgm_fleet_clock_error_seconds", "robot, id", "How far a robot's clock was ahead at its last report"),
+    ("odgm_fleet_refused_keys", "robot, id", "Keys of a robot that either side refuses"),
+    ("odgm_fleet_conflicts", "robot, id", "Conflicts that are listed on a robot"),
+    (
+        "odgm_fleet_problems",
+        "robot, id",
+        "Syncs and mirrors of a robot that report a problem or refused keys",
+    ),
+    (
         "odgm_backup_timestamp_seconds",
         "collection",
         "Unix time at which the last backup of the collection was completed",

@@ -1,0 +1,51 @@
+// The robots that sync with this cluster, or are mirrored into it.
+
+import { badge, h } from "./dom.js";
+import { count, counted, duration } from "./format.js";
+import { hiddenNote, note, section } from "./report.js";
+
+const TONES = { connected: "good", silent: "warn" };
+const HEADINGS = ["Robot", "Objects", "Kind", "Status", "#Last contact", "#Lag at most", "#Clock error", "#Refused", "#Conflicts"];
+/** The table is drawn every second, so its size is limited. */
+const MAX_ROWS = 1000;
+
+/** @type {(cluster: any, report: any) => any[]} */
+export const fleet = (_, { robots }) => [
+  h("h1", {}, "Fleet"),
+  robots ? list(robots) : h("p", { class: "notice warn", role: "status" }, "The node that lists the robots is absent, busy or runs an earlier version."),
+];
+
+/** @type {(sync: any) => boolean} */
+const needsAttention = ({ state, problem, refused }) => state === "silent" || problem !== null || refused > 0;
+
+/** @type {(robots: any[]) => HTMLElement} */
+function list(robots) {
+  const syncs = robots.flatMap(({ id, name, syncs }) => syncs.map((sync) => ({ ...sync, id, name })));
+  syncs.sort((a, b) => needsAttention(b) - needsAttention(a));
+  return section(
+    "Robots",
+    HEADINGS,
+    syncs.slice(0, MAX_ROWS).map(cells),
+    "No robot has reported a sync or a mirror to this cluster.",
+    robots.length > 0 && note(`${counted(robots.length, "robot")}. Remove a retired one with `, h("code", {}, "odgm fleet remove"), "."),
+    syncs.length > MAX_ROWS && note(h("code", {}, "odgm fleet"), ` lists ${count(syncs.length - MAX_ROWS)} more syncs and mirrors.`),
+    syncs.some(({ objects }) => objects === null) && hiddenNote(),
+  );
+}
+
+/** @type {(sync: any) => any[]} */
+function cells(sync) {
+  const line = (text) => h("small", { class: "line" }, text);
+  const error = sync.clock_error_ms;
+  return [
+    [h("b", {}, sync.name), line(sync.id.slice(0, 8))],
+    `${sync.collection}${sync.objects ? `/${sync.objects}…` : ""}`,
+    [`${sync.kind}, ${sync.direction}`, line(sync.version)],
+    [badge(sync.state, TONES[sync.state] ?? ""), line(sync.problem), sync.refused_keys.length > 0 && line(`refused: ${sync.refused_keys.join(", ")}`)],
+    `${duration(sync.last_contact_ms)} ago`,
+    sync.lag_ms === null ? "unknown" : duration(sync.lag_ms),
+    Math.abs(error) < 1000 ? "0 s" : `${duration(Math.abs(error))} ${error < 0 ? "behind" : "ahead"}`,
+    count(sync.refused),
+    count(sync.conflicts),
+  ];
+}
