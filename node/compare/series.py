@@ -1,10 +1,12 @@
-"""series.py PROGRAM: measures the disk space of a day of samples, and the time to read one key's hour.
+"""series.py PROGRAM [SAMPLES]: measures the disk space and the writes of a series, and the time to read one key's hour.
 
-One node gets a day of 20 keys at 1 Hz, and another a tenth of that. Needs `eclipse-zenoh` for Python.
+One node captures 20 keys at 1 Hz, by default for a day, and another a tenth of a day. Needs Linux, `eclipse-zenoh` for
+Python, and a TMPDIR on a disk.
 """
 
 import os
 import pathlib
+import random
 import statistics
 import subprocess
 import sys
@@ -21,20 +23,24 @@ from nodes import Node, running, until
 
 KEYS, BYTES, DAY = 20, 100, 86400
 END = int(time.time())
+SECONDS = int(sys.argv[2]) // KEYS if sys.argv[2:] else DAY
+if not 7200 <= SECONDS <= 29 * DAY:
+    sys.exit(f"SAMPLES must be from {7200 * KEYS} to {29 * DAY * KEYS}")
 
 
 def load(node: Node, seconds: int) -> odgm.Grid:
     grid = odgm.connect(node.endpoint, timeout=60)
     series = grid.create_collection("battery", capture={"keys": "fleet/*/battery", "series": "30d"})
     clock, block, sent = grid.session.new_timestamp().get_id(), zenoh.CongestionControl.BLOCK, 0
+    puts = [grid.session.declare_publisher(f"fleet/robot{key}/battery", congestion_control=block).put for key in range(KEYS)]
 
     def is_stored() -> bool:
         return series.count("**") == sent
 
     for second in range(END - seconds, END):
         stamp = zenoh.Timestamp(datetime.fromtimestamp(second, UTC), clock)
-        for key in range(KEYS):
-            grid.session.put(f"fleet/robot{key}/battery", os.urandom(BYTES), timestamp=stamp, congestion_control=block)
+        for put in puts:
+            put(random.randbytes(BYTES), timestamp=stamp)
         sent += KEYS
         if second % 2000 == 0:
             until(is_stored)
@@ -49,18 +55,20 @@ def read_hour(grid: odgm.Grid) -> float:
     return time.perf_counter() - started
 
 
-def print_size(moment: str, directory: pathlib.Path) -> None:
+def print_size(moment: str, node: Node) -> None:
     # A checkpoint shares files with the data, and du counts them once. It also fails on files that vanish.
-    listed = subprocess.run(["du", "-m", "--max-depth=2", "."], cwd=directory, capture_output=True, text=True, check=False)
-    ratio = (int(listed.stdout.split()[-2]) << 20) / (DAY * KEYS * BYTES)
-    print(f"{moment}: {ratio:.2f} times the payloads, in MiB:\n{listed.stdout}", flush=True)
+    listed = subprocess.run(["du", "-m", "--max-depth=2", "."], cwd=node.directory, capture_output=True, text=True, check=False)
+    counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{node.pid}/io").read_text().splitlines())
+    payloads = SECONDS * KEYS * BYTES
+    print(f"{moment}: wrote {counters['write_bytes']} bytes, {int(counters['write_bytes']) / payloads:.2f} per byte")
+    print(f"{(int(listed.stdout.split()[-2]) << 20) / payloads:.2f} times the payloads, in MiB:\n{listed.stdout}", flush=True)
 
 
 with tempfile.TemporaryDirectory() as directory, running([Node(pathlib.Path(directory), it) for it in "ab"]) as nodes:
-    grids = load(nodes[0], DAY), load(nodes[1], DAY // 10)
+    grids = load(nodes[0], SECONDS), load(nodes[1], DAY // 10)
     rounds = [[read_hour(grid) for grid in grids] for _ in range(21)]
-    day, tenth = (statistics.median(times) * 1000 for times in zip(*rounds, strict=True))
-    print(f"an hour of one key: {day:.1f} ms in the day, {tenth:.1f} ms in a tenth")
-    print_size("after the load", nodes[0].directory)
+    whole, tenth = (statistics.median(times) * 1000 for times in zip(*rounds, strict=True))
+    print(f"an hour of one key: {whole:.1f} ms in {SECONDS * KEYS} samples, {tenth:.1f} ms in a tenth of a day")
+    print_size("after the load", nodes[0])
     time.sleep(60)
-    print_size("a minute later", nodes[0].directory)
+    print_size("a minute later", nodes[0])

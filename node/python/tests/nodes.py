@@ -101,6 +101,10 @@ class Node:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     def stop(self) -> int:
         """Stops the node gracefully, and returns its exit code."""
         self._process.terminate()

@@ -9,8 +9,9 @@ use crate::state::Position;
 
 /// With a fitted log, a follower that needs a snapshot receives at most this many times what it has missed.
 const DATA_PER_LOG: u64 = 16;
-/// About the size of the entries that fill a write buffer with small values.
-const MIN_FITTED_BYTES: u64 = 4 << 20;
+/// About the size of the entries that fill a write buffer with small samples. Each snapshot flushes, and each flush
+/// writes the retained history again.
+const MIN_FITTED_BYTES: u64 = 8 << 20;
 
 /// Tracks the entries applied since the last snapshot, and signals when the next snapshot is due.
 pub(crate) struct Growth {
