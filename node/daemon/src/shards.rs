@@ -25,8 +25,10 @@ use std::time::Duration;
 use odgm_shard_protocol::object::GroupId;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::map::PlacedShard;
+use odgm_shard_server::cluster::program::RETAINED_SERIES;
 use odgm_shard_server::cluster::records::incarnation_bytes;
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard_server::shard::Retention;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
@@ -115,6 +117,10 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
             limits.is_volatile = collection.is_volatile();
             limits.role = collection.role();
             limits.mode = mode;
+            let bytes = collection.spec.limits.bytes.map(|size| size.bytes());
+            limits.series = Retention::new(&collection.capture, bytes)
+                .filter(|_| formats >= RETAINED_SERIES)
+                .map(Arc::new);
             limits.inherited = inherited[name].clone();
             let wanting = WantedReplica {
                 collection: name.clone(),

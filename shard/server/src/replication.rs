@@ -31,6 +31,7 @@ pub use disk_budget::{Allowance, Room};
 pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
 pub use log_clock::LogTime;
+pub(crate) use log_clock::WallSteps;
 pub use queue::WriteOptions;
 
 /// The role of this replica in its shard, as far as it knows.

@@ -33,6 +33,8 @@ mod reads;
 mod refusal;
 mod replay;
 mod request;
+mod retention;
+mod series;
 mod serving;
 mod share;
 mod succession;
@@ -62,6 +64,7 @@ pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica};
 pub use events::EventManager;
 pub(crate) use handover::DRAIN;
 pub use quota::Quota;
+pub use retention::Retention;
 pub use succession::Departure;
 
 use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
@@ -74,6 +77,7 @@ use self::horizon::ReadHorizon;
 use self::intake::Intake;
 use self::metrics::ShardMetrics;
 use self::quota::WriteRate;
+use self::series::Series;
 use self::share::ShareProposer;
 use self::upkeep::UpkeepTask;
 use self::worker::Worker;
@@ -166,7 +170,9 @@ impl<R: Runtime> ObjectShard<R> {
             Arc::new(ShardMetrics::new(parts.budget.traffic().write_counts().of(&collection), partition));
         let keys = Keys::new(&parts.root).map_err(|refused| Error::Invalid(refused.to_string()))?;
         let shard = ShardAddress { collection, partition, partitions };
-        let encoder = ReplyEncoder::new(keys.partitioned_by(partitioner), shard, parts.incarnation);
+        let series = Arc::new(Series { limits: parts.limits.clone(), metrics: metrics.clone() });
+        let encoder = ReplyEncoder::new(keys.partitioned_by(partitioner), shard, parts.incarnation)
+            .with_series(series.clone());
         let numbers = state.capabilities().object_numbers;
         let encoder = Arc::new(if numbers { encoder } else { encoder.without_object_numbers() });
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
@@ -182,11 +188,12 @@ impl<R: Runtime> ObjectShard<R> {
             budget: parts.budget.clone(),
             metrics: metrics.clone(),
             limits: parts.limits.clone(),
-            settings: parts.settings.clone(),
+            settings: parts.settings,
             adds_refused: Arc::clone(&adds_refused),
             memory: std::sync::OnceLock::new(),
             write_rate: WriteRate::default(),
-            share: share.clone(),
+            share,
+            series,
             deadlines: events.earliest_deadline(),
             waiters: events.waiters(),
             order: order::WriteOrder::default(),
@@ -196,15 +203,7 @@ impl<R: Runtime> ObjectShard<R> {
             stop: abort.clone(),
             runtime: std::marker::PhantomData,
         });
-        let upkeep = UpkeepTask::new(
-            state.clone(),
-            events.clone(),
-            encoder.clone(),
-            parts.settings,
-            formats.clone(),
-            share,
-            handler.views.clone(),
-        );
+        let upkeep = UpkeepTask::new::<R>(&handler, events.clone());
         let publisher = PublisherParts {
             encoder: encoder.clone(),
             session: session.clone(),

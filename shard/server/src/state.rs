@@ -25,7 +25,7 @@ pub(crate) mod recent;
 pub(crate) mod requests;
 pub(crate) mod salvage;
 mod sequence;
-mod series;
+pub(crate) mod series;
 pub mod table;
 pub mod usage;
 pub mod view;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
+use crate::model::series::Mark;
 use crate::model::{Fence, Gate, Handoff, Settings, Share, Takeover};
 use crate::object::{ObjectId, ObjectKey, Value};
 
@@ -246,6 +247,11 @@ pub enum Upkeep {
         /// Log time after the step.
         to: u64,
     },
+    /// Deletes samples that their series no longer keeps. Requires that all nodes read `RETAINED_SERIES`.
+    RemoveSamples(Vec<ObjectKey>),
+    /// Replaces the deadlines of samples that their series keeps for longer by these encoded
+    /// [marks](super::series::Mark). Requires that all nodes read `RETAINED_SERIES`.
+    KeepSamples(Vec<(ObjectKey, u64)>),
 }
 
 /// A command as submitted by a client.
@@ -287,6 +293,11 @@ impl Step {
             | Step::Touch { key, .. }
             | Step::Merge { key, .. } => key,
         }
+    }
+
+    /// Returns the mark of the sample that the step puts.
+    pub fn mark(&self) -> Option<Mark> {
+        if let Step::Put { key, ttl_ms, .. } = self { Mark::decode(key, (*ttl_ms)?) } else { None }
     }
 
     /// Returns whether the step writes an existing value again, so that its cost is not bounded by its size.
@@ -374,6 +385,33 @@ impl Operation {
             | Operation::CaptureWildcard(_)
             | Operation::Mirror { .. } => of_steps.cloned().collect(),
             Operation::Claim { .. } | Operation::Peek | Operation::Upkeep(_) => Vec::new(),
+        }
+    }
+
+    /// Returns whether the operation puts a sample with a mark.
+    pub fn has_marks(&self) -> bool {
+        match self {
+            Operation::Put { key, ttl_ms: Some(ttl_ms), .. } => Mark::decode(key, *ttl_ms).is_some(),
+            _ => self.steps().any(|step| step.mark().is_some()),
+        }
+    }
+
+    /// Replaces the time to live of each put.
+    pub fn replace_ttls(&mut self, mut replace: impl FnMut(&ObjectKey, Option<u64>) -> Option<u64>) {
+        let of_step = |step: &mut Step| {
+            if let Step::Put { key, ttl_ms, .. } = step {
+                *ttl_ms = replace(key, *ttl_ms);
+            }
+        };
+        match self {
+            Operation::Put { key, ttl_ms, .. } => *ttl_ms = replace(key, *ttl_ms),
+            Operation::Txn { then, otherwise, .. } => then.iter_mut().chain(otherwise).for_each(of_step),
+            Operation::Capture(steps)
+            | Operation::CaptureWildcard(steps)
+            | Operation::Load(steps)
+            | Operation::Mirror { steps, .. } => steps.iter_mut().for_each(of_step),
+            Operation::Conditional { step, .. } => std::iter::once(step).for_each(of_step),
+            _ => {}
         }
     }
 

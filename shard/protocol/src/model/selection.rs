@@ -5,6 +5,8 @@
 //! patterns over such paths, with zenoh's rules: `*` matches one chunk, `**` any number of chunks, and `$*`
 //! any part of a chunk. Keys contain no wildcards, so intersection reduces to a plain match.
 
+use std::num::NonZeroU32;
+
 use super::series::{self, Thinning};
 use crate::object::{EntryName, ObjectId, ObjectKey};
 
@@ -87,6 +89,7 @@ pub struct Selection {
     ids: NameRange,
     entries: NameRange,
     thinning: Option<Box<Thinning>>,
+    last: Option<NonZeroU32>,
     has_payloads: bool,
 }
 
@@ -135,6 +138,7 @@ impl Selection {
             ids: NameRange::default(),
             entries: NameRange::default(),
             thinning: None,
+            last: None,
             has_payloads: true,
         }
     }
@@ -153,6 +157,22 @@ impl Selection {
     #[must_use]
     pub fn thinned(self, thinning: Option<Thinning>) -> Self {
         Selection { thinning: thinning.map(Box::new), ..self }
+    }
+
+    /// Asks a list to start at this many results before the end of a series.
+    #[must_use]
+    pub fn with_last(self, last: Option<NonZeroU32>) -> Self {
+        Selection { last, ..self }
+    }
+
+    /// Returns the argument of [`Selection::with_last`].
+    pub fn last(&self) -> Option<NonZeroU32> {
+        self.last
+    }
+
+    /// Returns whether a list reads the entries as the samples of a series.
+    pub fn is_of_samples(&self) -> bool {
+        self.thinning.is_some() || self.last.is_some()
     }
 
     /// Asks a replay for changes with empty payloads.

@@ -1,10 +1,14 @@
 //! Series: objects whose entries are samples, each named by its time.
 
+use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::fields::Pointer;
 use crate::object::{EntryName, ObjectKey};
+
+/// How far the time of a sample may be ahead of the clock of the node.
+pub const MAX_AHEAD_MS: u64 = 60_000;
 
 /// Returns the name of the sample with an NTP64 time. The names sort as the times do.
 pub fn name(time: u64) -> EntryName {
@@ -16,6 +20,44 @@ pub fn time_of(key: &ObjectKey) -> Option<u64> {
     let name = key.entry.as_ref()?.as_str();
     let is_time = name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     u64::from_str_radix(name, 16).ok().filter(|_| is_time)
+}
+
+/// What the serving replica decided about a sample. From cluster format 7 on, it takes the place of the time to live in
+/// the command, and of the deadline in the record. Most samples need none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mark {
+    /// The time is impossible. The put changes nothing, and its result has revision 0.
+    Dropped,
+    /// The sample is stored without a deadline.
+    Kept {
+        /// How far log time was ahead of the clock that named the sample.
+        ahead_ms: u64,
+    },
+}
+
+impl Mark {
+    /// No time to live that a client can send, and no deadline that results from one, has this bit.
+    const BIT: u64 = 1 << 63;
+
+    /// Returns the mark that the time to live or the deadline of a key stands for, if any.
+    pub fn decode(key: &ObjectKey, ms: u64) -> Option<Mark> {
+        let ahead_ms = ms.checked_sub(Mark::BIT)?;
+        time_of(key).map(|_| if ms == u64::MAX { Mark::Dropped } else { Mark::Kept { ahead_ms } })
+    }
+
+    /// The inverse of [`Mark::decode`].
+    pub fn encode(self) -> u64 {
+        match self {
+            Mark::Dropped => u64::MAX,
+            Mark::Kept { ahead_ms } => Mark::BIT | ahead_ms,
+        }
+    }
+}
+
+/// Derives the expiry times of samples, which are not stored.
+pub trait SampleExpiry: Debug + Send + Sync {
+    /// Returns the time of a sample plus its retention, or `None` if the key belongs to no series.
+    fn expires_unix_ms(&self, key: &ObjectKey) -> Option<u64>;
 }
 
 /// `step` and `of`: one result for each interval of a series.

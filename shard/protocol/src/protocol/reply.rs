@@ -11,8 +11,13 @@ pub use super::end::End;
 use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
 use super::refusal::{JSON, Refusal};
 use super::{pack, txn};
+use crate::model::series::{Mark, SampleExpiry, time_of};
 use crate::model::{Change, ChangeKind, Done, Outcome, Record, StepDone, TxnDone};
 use crate::object::{ObjectId, ObjectKey, Value};
+
+/// Before cluster format 7, the deadline of a sample was late by the duration of its write. An upgrade does not change
+/// what such a sample reports.
+const SAME_DEADLINE_MS: u64 = 1000;
 
 /// Encodes the replies and events of one incarnation of a shard.
 #[derive(Debug, Clone)]
@@ -24,6 +29,7 @@ pub struct ReplyEncoder {
     object_numbers: bool,
     /// How far log time is ahead of the wall clock, in milliseconds.
     ahead_ms: Arc<AtomicU64>,
+    series: Option<Arc<dyn SampleExpiry>>,
 }
 
 impl ReplyEncoder {
@@ -31,7 +37,21 @@ impl ReplyEncoder {
     /// independently.
     pub fn new(keys: Keys, shard: ShardAddress, incarnation: [u8; 16]) -> Self {
         let clock = partition_clock(incarnation, shard.partition);
-        ReplyEncoder { keys, shard, incarnation, clock, object_numbers: true, ahead_ms: Arc::default() }
+        ReplyEncoder {
+            keys,
+            shard,
+            incarnation,
+            clock,
+            object_numbers: true,
+            ahead_ms: Arc::default(),
+            series: None,
+        }
+    }
+
+    /// Reports the expiry times that `series` derives, instead of those that are stored.
+    #[must_use]
+    pub fn with_series(self, series: Arc<dyn SampleExpiry>) -> Self {
+        ReplyEncoder { series: Some(series), ..self }
     }
 
     /// Omits the first revision and the version of objects, for a replica that numbers its changes
@@ -45,6 +65,23 @@ impl ReplyEncoder {
     /// reported to clients in wall-clock time.
     pub fn set_ahead(&self, ms: u64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Returns the expiry time to report for a value with this stored deadline.
+    pub fn expires_unix_ms(&self, key: &ObjectKey, stored: u64) -> u64 {
+        match time_of(key).and_then(|_| self.series.as_ref()?.expires_unix_ms(key)) {
+            Some(derived) if stored > 0 && derived.abs_diff(stored) < SAME_DEADLINE_MS => stored,
+            Some(derived) => derived,
+            None if Mark::decode(key, stored).is_some() => 0,
+            None => self.by_wall_clock(stored),
+        }
+    }
+
+    fn expiry_of(&self, change: &Change) -> u64 {
+        match change.kind {
+            ChangeKind::Put(_) => self.expires_unix_ms(&change.key, change.expires_unix_ms),
+            ChangeKind::Delete => self.by_wall_clock(change.expires_unix_ms),
+        }
     }
 
     fn by_wall_clock(&self, expires_unix_ms: u64) -> u64 {
@@ -89,7 +126,7 @@ impl ReplyEncoder {
         if !self.object_numbers {
             (created_revision, version) = (0, 0);
         }
-        let (incarnation, expires_unix_ms) = (self.incarnation, self.by_wall_clock(expires_unix_ms));
+        let incarnation = self.incarnation;
         let user = user.unwrap_or_default();
         let attachment =
             Attachment { revision, created_revision, version, expires_unix_ms, incarnation, user };
@@ -99,7 +136,7 @@ impl ReplyEncoder {
     /// Encodes the reply to a read: the stored value with its encoding.
     pub fn record(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
         let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
-        let numbers = [revision, created_revision, version, expires_unix_ms];
+        let numbers = [revision, created_revision, version, self.expires_unix_ms(key, expires_unix_ms)];
         Sample {
             payload: Some(value.payload),
             encoding: value.encoding,
@@ -115,7 +152,8 @@ impl ReplyEncoder {
 
     /// Encodes the event for a committed change.
     pub fn event(&self, change: Change) -> Sample {
-        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind, .. } = change;
+        let expires_unix_ms = self.expiry_of(&change);
+        let Change { key, revision, created_revision, version, time, kind, .. } = change;
         let numbers = [revision, created_revision, version, expires_unix_ms];
         let sample = self.sample(Plane::Event, &key, time);
         match kind {
@@ -143,7 +181,7 @@ impl ReplyEncoder {
             changes.iter_mut().for_each(|change| (change.created_revision, change.version) = (0, 0));
         }
         for change in &mut changes {
-            change.expires_unix_ms = self.by_wall_clock(change.expires_unix_ms);
+            change.expires_unix_ms = self.expiry_of(change);
         }
         let last = changes.last().expect("a pack has at least one change");
         Sample {
@@ -172,7 +210,9 @@ impl ReplyEncoder {
     }
 
     fn done(&self, key: &ObjectKey, done: Done) -> Sample {
-        let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
+        let expires =
+            if done.expires_unix_ms > 0 { self.expires_unix_ms(key, done.expires_unix_ms) } else { 0 };
+        let numbers = [done.revision, done.created_revision, done.version, expires];
         let encoding = if done.value.is_some() { "text/plain".to_owned() } else { String::new() };
         Sample {
             payload: Some(done.value.unwrap_or_default()),
@@ -192,7 +232,8 @@ impl ReplyEncoder {
         if done.attempt() > 1 {
             payload["attempt"] = done.attempt().into();
         }
-        let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
+        let numbers =
+            [done.revision, done.created_revision, done.version, self.by_wall_clock(done.expires_unix_ms)];
         self.partition_reply(payload.to_string().into(), numbers, done.time)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Nothing is silently ignored: unknown input is rejected.
 
+use std::num::NonZeroU32;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -150,10 +151,10 @@ pub fn read(
     let is_plain_list = matches!(query, DataQuery::Wildcard(_))
         && (parameters.find.is_none() && parameters.filter.is_empty() && parameters.aggregates.is_empty())
         && !parameters.count_only;
-    let is_thinned = matches!(&query, DataQuery::Wildcard(selection) if selection.thinning().is_some());
-    if is_thinned && (!is_plain_list || parameters.packed || parameters.tally) {
+    let is_of_samples = matches!(&query, DataQuery::Wildcard(selection) if selection.is_of_samples());
+    if is_of_samples && (!is_plain_list || parameters.packed || parameters.tally) {
         return Err(Refusal::parameter(
-            "step cannot be combined with pack, tally, index, where, count or an aggregate",
+            "last and step cannot be combined with pack, tally, index, where, count or an aggregate",
         ));
     }
     if parameters.packed && !is_plain_list {
@@ -185,12 +186,17 @@ fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery,
         stop: parser.parsed("stop", allowed, bound)?,
     };
     let thinning = parse_thinning(parser)?;
-    if thinning.is_some() && !matches!(&query, DataQuery::Wildcard(selection) if selection.object().is_some())
+    let last: Option<NonZeroU32> =
+        parser.parsed("last", "a decimal number from 1 to 4294967295", |text| text.parse().ok())?;
+    if (thinning.is_some() || last.is_some())
+        && !matches!(&query, DataQuery::Wildcard(selection) if selection.object().is_some())
     {
-        return Err(Refusal::parameter("step needs the entries of one object: OBJECT/*"));
+        return Err(Refusal::parameter("last or step needs the entries of one object: OBJECT/*"));
     }
     match query {
-        DataQuery::Wildcard(selection) => Ok(DataQuery::Wildcard(selection.within(range).thinned(thinning))),
+        DataQuery::Wildcard(selection) => {
+            Ok(DataQuery::Wildcard(selection.within(range).thinned(thinning).with_last(last)))
+        }
         concrete if range.is_unbounded() => Ok(concrete),
         DataQuery::Concrete(_) => Err(Refusal::parameter("start and stop need a key with wildcards")),
     }

@@ -35,6 +35,11 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
                 "would mix a series and an ordinary capture in one collection; use two collections",
             ));
         }
+        if wanted.iter().any(|other| other.drop_oldest != spec.drop_oldest) {
+            return Err(
+                spec.invalid("shares limits.bytes with the other captures, so all need the same drop_oldest")
+            );
+        }
         let same_prefix = |other: &&CaptureSpec| other.prefix() == spec.prefix();
         let inherited = resolved.iter().chain(before).find(same_prefix).and_then(|other| other.strip_prefix);
         let is_first = !resolved.iter().chain(before).chain(wanted).any(CaptureSpec::strips_prefix);

@@ -11,7 +11,7 @@ use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ReplicaId};
 
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
-use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program};
+use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program, RETAINED_SERIES};
 use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, formats, layout};
 use crate::state::{Operation, Step};
@@ -162,6 +162,9 @@ pub(super) fn claim_keys(
     for (other, collection) in map.collections.iter().filter(|(other, _)| *other != name) {
         let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
         resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;
+    }
+    if resolved.iter().any(|spec| spec.drop_oldest) {
+        formats::require(map, RETAINED_SERIES, "drop_oldest")?;
     }
     if resolved.iter().any(|spec| spec.series.is_some()) {
         formats::require(map, MARKED_LOCKS, "a series")?;

@@ -162,6 +162,8 @@ pub(crate) fn size(command: &Command) -> usize {
             then.iter().chain(otherwise).map(step).sum::<usize>() + checks.len() * PART_BYTES
         }
         Operation::Upkeep(Upkeep::Expire(due)) => due.len() * PART_BYTES,
+        Operation::Upkeep(Upkeep::RemoveSamples(keys)) => keys.len() * PART_BYTES,
+        Operation::Upkeep(Upkeep::KeepSamples(marks)) => marks.len() * PART_BYTES,
         Operation::Upkeep(Upkeep::Adopt(handoff)) => handoff.size(),
         _ => 0,
     };

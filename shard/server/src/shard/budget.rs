@@ -13,9 +13,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::near::NearQueryables;
 use super::quota::Quota;
+use super::retention::Retention;
 use super::serving::ServingPartitions;
 use super::traffic::{Stopwatch, Traffic};
-use crate::state::Mode;
+use crate::state::{Mode, Share};
 
 /// Maximum number of lists that a node streams concurrently, excluding slow lists.
 pub const STREAMS: usize = 16;
@@ -24,6 +25,9 @@ pub const OPEN_STREAMS: usize = 96;
 
 /// Maximum number of newly started replicas per second that may begin rejecting requests.
 const REFUSERS_PER_SECOND: u32 = 16;
+
+/// How far a partition may exceed its share while its oldest samples are being dropped.
+const OVERDRAFT_BYTES: u64 = 64 << 20;
 
 /// Per-request limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +54,21 @@ pub struct Limits {
     pub mode: Mode,
     /// The incarnations before a repartition. Objects kept their revisions, so commands may name these.
     pub inherited: Arc<[[u8; 16]]>,
+    /// The retention of a series, once all nodes read [`RETAINED_SERIES`](crate::cluster::program::RETAINED_SERIES).
+    pub series: Option<Arc<Retention>>,
+}
+
+impl Limits {
+    pub(super) fn drops_oldest(&self) -> bool {
+        self.series.as_ref().is_some_and(|series| series.max_bytes.is_some())
+    }
+
+    /// Returns the usage beyond which one of `partitions` partitions rejects writes.
+    pub(super) fn share(&self, partitions: u32) -> Share {
+        let share = self.quota.share(partitions);
+        let overdraft = if self.drops_oldest() { OVERDRAFT_BYTES } else { 0 };
+        Share { bytes: share.bytes.map(|bytes| bytes.saturating_add(overdraft)), ..share }
+    }
 }
 
 impl Default for Limits {
@@ -65,6 +84,7 @@ impl Default for Limits {
             role: CollectionRole::Open,
             mode: Mode::Open,
             inherited: Arc::default(),
+            series: None,
         }
     }
 }

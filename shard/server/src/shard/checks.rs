@@ -120,7 +120,9 @@ impl<R: Runtime> RequestHandler<R> {
         let partitions = self.encoder.shard().partitions;
         // The state machine makes the exact decision. A large value is also checked here, to keep it out of
         // the log if it cannot fit.
-        if !self.share.is_enforced() || is_large_put(&command.operation) {
+        if !self.share.is_enforced()
+            || (is_large_put(&command.operation) && !self.limits.borrow().drops_oldest())
+        {
             quota.check_share(partitions, &command.operation, || self.state.view())?;
         }
         quota.check_rate(partitions, &command.operation, &self.write_rate)

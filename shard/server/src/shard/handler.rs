@@ -21,6 +21,7 @@ use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
 use super::order::WriteOrder;
 use super::quota::WriteRate;
+use super::series::Series;
 use super::share::ShareProposer;
 use super::waiters::Waiters;
 use crate::replication::{ShardState, ShardStatus};
@@ -55,6 +56,7 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) memory: OnceLock<Arc<MemoryBudget>>,
     pub(super) write_rate: WriteRate<R::Instant>,
     pub(super) share: Arc<ShareProposer>,
+    pub(super) series: Arc<Series>,
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) order: WriteOrder,
@@ -102,7 +104,7 @@ impl<R: Runtime> RequestHandler<R> {
         if view.gate().mode == Mode::Retired {
             Err(repartitioning())
         } else {
-            Ok(view.hiding_expired(horizon))
+            Ok(self.series.hiding_expired(view, horizon))
         }
     }
 

@@ -14,6 +14,7 @@ use super::read_ahead::{self, ReadAhead};
 use super::refusal;
 use super::request::ListRead;
 use crate::runtime::Runtime;
+use crate::state::series::SampleReader;
 use crate::state::{Accumulator, Evaluator, ObjectView, Record, Terms};
 
 /// Keys with their records and, for an index query, the matching index values.
@@ -92,13 +93,25 @@ impl<R: Runtime> RequestHandler<R> {
         replies: &ReplyStream,
         deadline: R::Instant,
     ) -> Result<Option<Summary>, Refusal> {
+        let timeout = deadline.saturating_duration_since(R::Instant::now());
+        let is_over = move || self.stop.is_cancelled() || R::Instant::now() > deadline;
+        let check = move || if is_over() { Err(crate::Error::Timeout(timeout)) } else { Ok(()) };
         let rows: Rows<'_> = match &list.find {
-            None if list.selection.thinning().is_some() => {
-                let timeout = deadline.saturating_duration_since(R::Instant::now());
-                let is_over = move || self.stop.is_cancelled() || R::Instant::now() > deadline;
-                let check = move || if is_over() { Err(crate::Error::Timeout(timeout)) } else { Ok(()) };
-                let rows = view.samples(&list.selection, list.after.as_ref(), check);
-                Box::new(rows.map(|row| row.map(|(key, record)| (None, key, record))))
+            None if list.selection.is_of_samples() => {
+                let reader = SampleReader {
+                    view,
+                    selection: &list.selection,
+                    after: list.after.as_ref(),
+                    check: &check,
+                };
+                let times = match list.selection.last().filter(|_| list.after.is_none()) {
+                    Some(count) => {
+                        reader.newest(count.get() as usize, R::wall_clock()).map_err(refusal::of)?
+                    }
+                    None => 0..u64::MAX,
+                };
+                let rows = reader.read(times).map_err(refusal::of)?;
+                Box::new(rows.map(|row| row.map(|it| (None, it.key, Record { time: it.time, ..it.record }))))
             }
             None => {
                 let rows = view.candidates(&list.selection, &list.filter, list.after.as_ref(), list.limit);

@@ -105,6 +105,16 @@ impl ShardMetrics {
         }
     }
 
+    /// Counts samples that a series has dropped because their times are impossible.
+    pub(crate) fn invalid_times(&self, samples: usize) {
+        const REASON: &str = "invalid_time";
+        if samples > 0 {
+            counter!(CAPTURE_DROPPED, "collection" => self.collection.clone(), "reason" => REASON)
+                .increment(samples as u64);
+            self.counts.add(WriteResult::Dropped(REASON), samples);
+        }
+    }
+
     /// Counts a rejected plain put or delete. Its sender gets no reply.
     pub(crate) fn sample_refused(&self, refused: &Refusal) {
         counter!(SAMPLES_REFUSED, "collection" => self.collection.clone(), "code" => refused.code.name())

@@ -71,7 +71,7 @@ impl ShareProposer {
         }
         let (share, timed_tokens) = {
             let limits = self.limits.borrow();
-            (limits.quota.share(self.partitions), limits.is_rewound)
+            (limits.share(self.partitions), limits.is_rewound)
         };
         let upkeep =
             if self.upgrades() { Upkeep::Upgrade { share, timed_tokens } } else { Upkeep::Limit(share) };

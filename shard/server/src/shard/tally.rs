@@ -46,6 +46,8 @@ impl<R: Runtime> RequestHandler<R> {
         let start = R::Instant::now();
         let halfway = start + (deadline.max(start) - start) / 2;
         let (mut tally, mut last) = (Tally::default(), None::<ObjectKey>);
+        // A restore compares the keys as its backup has them, whatever the collection retains.
+        let is_restoring = self.limits.borrow().is_restoring;
         for row in view.list(&list.selection, list.after.as_ref()) {
             let ((key, record), now) = (row.map_err(refusal::of)?, R::Instant::now());
             let is_full = list.limit.is_some_and(|limit| tally.keys >= limit || now > halfway);
@@ -56,7 +58,9 @@ impl<R: Runtime> RequestHandler<R> {
                 return Err(Refusal::new(Code::Timeout, "the list timed out, or the shard is closing"));
             }
             let value = Some(record.value).filter(|value| value.encoding != Value::NONE_ENCODING);
-            let write = Write { key, value, expiry_ms: record.expires_unix_ms };
+            let stored = record.expires_unix_ms;
+            let expiry_ms = if is_restoring { stored } else { self.encoder.expires_unix_ms(&key, stored) };
+            let write = Write { key, value, expiry_ms };
             tally.add(&write);
             last = Some(write.key);
         }

@@ -6,24 +6,26 @@
 
 mod expiry;
 mod replica;
+mod samples;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use odgm_shard_protocol::protocol::ReplyEncoder;
 use openraft_rt::Instant as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::expiry::Expiry;
 use self::replica::Replica;
+use self::samples::SampleRemoval;
 use super::events::EventManager;
+use super::handler::RequestHandler;
 use super::held_views::HeldViews;
 use super::share::ShareProposer;
 use crate::Result;
 use crate::cluster::program::COMBINED_ROWS;
-use crate::replication::{MaintainedBy, Role, ShardState, ShardStatus};
+use crate::replication::{MaintainedBy, Role, ShardStatus};
 use crate::runtime::{Runtime, until_next_second};
 use crate::state::{Settings, Upkeep};
 
@@ -53,6 +55,7 @@ pub(super) struct UpkeepTask {
     serving: watch::Receiver<bool>,
     events: Arc<EventManager>,
     expiry: Expiry,
+    samples: SampleRemoval,
     settings: watch::Receiver<Settings>,
     /// The settings that the state is known to have.
     configured: Option<Settings>,
@@ -89,19 +92,14 @@ struct Trimmed {
 }
 
 impl UpkeepTask {
-    pub(super) fn new(
-        state: Arc<dyn ShardState>,
-        events: Arc<EventManager>,
-        encoder: Arc<ReplyEncoder>,
-        settings: watch::Receiver<Settings>,
-        formats: Arc<AtomicU32>,
-        share: Arc<ShareProposer>,
-        views: Arc<HeldViews>,
-    ) -> Self {
+    pub(super) fn new<R: Runtime>(handler: &RequestHandler<R>, events: Arc<EventManager>) -> Self {
+        let RequestHandler { state, encoder, series, .. } = handler;
         let (status, serving) = (state.status(), events.watch_serving());
         let maintained_by = state.capabilities().maintained_by;
-        let replica = Replica(state);
-        let expiry = Expiry::new(replica.clone(), encoder, events.earliest_deadline());
+        let replica = Replica(state.clone());
+        let expiry =
+            Expiry::new(replica.clone(), encoder.clone(), series.clone(), events.earliest_deadline());
+        let samples = SampleRemoval::new(replica.clone(), series.clone(), encoder.shard().partitions);
         UpkeepTask {
             replica,
             maintained_by,
@@ -109,12 +107,13 @@ impl UpkeepTask {
             serving,
             events,
             expiry,
-            settings,
+            samples,
+            settings: handler.settings.clone(),
             configured: None,
-            formats,
+            formats: handler.formats.clone(),
             combines_rows: false,
-            share,
-            views,
+            share: handler.share.clone(),
+            views: handler.views.clone(),
             followed_formats: 0,
             empty_at: None,
             no_deletions_at: None,
@@ -141,6 +140,7 @@ impl UpkeepTask {
             (self.configured, self.recorded) = (None, 0);
             (self.empty_at, self.no_deletions_at) = (None, None);
             self.expiry.restart();
+            self.samples.restart();
             let (mut tick, mut changed) = (0_u64, (0, 0));
             while self.is_responsible() {
                 self.views.expire(R::uptime());
@@ -196,12 +196,14 @@ impl UpkeepTask {
     async fn tick<R: Runtime>(&mut self, tick: u64) -> Result<()> {
         self.configure::<R>().await?;
         self.limit::<R>().await?;
+        let has_more_samples = self.samples.run::<R>(self.events.changes(), TICK).await?;
         if self.serves() {
             self.expiry.run::<R>().await?;
         }
         self.combine_rows::<R>().await?;
         self.build_indexes::<R>().await?;
         self.remove_entries::<R>().await?;
+        self.is_removing |= has_more_samples;
         if self.serves() {
             self.last_revision = None;
             if tick.is_multiple_of(PUBLISHED_TICKS) {

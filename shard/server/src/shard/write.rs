@@ -128,10 +128,11 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// Like [`RequestHandler::write`], ahead of the commands that wait for captured samples.
-    pub(super) async fn write_now(&self, command: Command) -> Result<Outcome, Refusal> {
+    pub(super) async fn write_now(&self, mut command: Command) -> Result<Outcome, Refusal> {
         self.check_writer(&command.operation)?;
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
+        let samples = self.series.admit::<R>(&*self.state, &mut command.operation);
         match self.propose(command).await.map_err(refusal::of)? {
             Outcome::Refused(state::Refusal::Quota(exceeded)) => {
                 self.write_rate.give_back(writes);
@@ -141,7 +142,12 @@ impl<R: Runtime> RequestHandler<R> {
                 self.write_rate.give_back(writes);
                 Err(closed.into())
             }
-            outcome => Ok(outcome),
+            mut outcome => {
+                if let Some(samples) = samples {
+                    self.series.complete(samples, &mut outcome);
+                }
+                Ok(outcome)
+            }
         }
     }
 
@@ -171,7 +177,7 @@ impl<R: Runtime> RequestHandler<R> {
         if now.unix_ms() < earliest {
             return Ok(Vec::new());
         }
-        expired_keys(&self.state.view().hiding_expired(Some(now)), operation)
+        expired_keys(&self.series.hiding_expired(self.state.view(), Some(now)), operation)
     }
 }
 

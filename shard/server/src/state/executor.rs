@@ -11,6 +11,7 @@ mod rewrite;
 mod transaction;
 mod upkeep;
 
+use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
 
 use super::counters::Counters;
@@ -220,7 +221,11 @@ impl Executor<'_, '_> {
     }
 
     fn put(&mut self, key: ObjectKey, value: Value, ttl_ms: Option<u64>) -> Result<Done> {
-        self.set(key, value, self.expires(ttl_ms))
+        match ttl_ms.and_then(|ttl_ms| Mark::decode(&key, ttl_ms)) {
+            None => self.set(key, value, self.expires(ttl_ms)),
+            Some(Mark::Dropped) => Ok(Done { revision: 0, ..self.nothing_done(None) }),
+            Some(kept) => self.set(key, value, kept.encode()),
+        }
     }
 
     fn delete(&mut self, key: ObjectKey) -> Result<Done> {

@@ -5,6 +5,7 @@
 //! [`Horizon`] to hide the key sooner.
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::{DataView, Keyspace, WriteBatch, expiry};
 use serde::{Deserialize, Serialize};
@@ -91,9 +92,9 @@ impl Horizon {
     }
 }
 
-/// Adds the operations that move the deadline of a key to `batch`; 0 means never.
+/// Adds the operations that move the deadline of a key to `batch`. Neither 0 nor a [`Mark`] has a row.
 pub(crate) fn change(batch: &mut WriteBatch, key: &ObjectKey, before: u64, after: u64) -> Result<()> {
-    let deadline = |unix_ms: u64| (unix_ms > 0).then_some(unix_ms);
+    let deadline = |unix_ms: u64| (unix_ms > 0 && Mark::decode(key, unix_ms).is_none()).then_some(unix_ms);
     expiry::change(batch, Keyspace::Data, &layout::value_key(key), deadline(before), deadline(after))?;
     Ok(())
 }

@@ -236,20 +236,21 @@ impl<'a> Listing<'a> {
         let is_selected = !passed && self.selection.contains(&key);
         let stored =
             (is_selected || self.valueless.is_some()).then(|| layout::decode_stored(row)).transpose()?;
-        let found =
-            match stored.filter(|stored| !self.visibility.hides(self.deletion.as_ref(), stored.summary())) {
-                Some(stored) if is_selected => {
-                    self.valueless = None;
-                    Some(head.record(stored))
+        let found = match stored
+            .filter(|stored| !self.visibility.hides(self.deletion.as_ref(), &key, stored.summary()))
+        {
+            Some(stored) if is_selected => {
+                self.valueless = None;
+                Some(head.record(stored))
+            }
+            Some(stored) => {
+                if let Some((_, record)) = &mut self.valueless {
+                    record.time = record.time.max(stored.time);
                 }
-                Some(stored) => {
-                    if let Some((_, record)) = &mut self.valueless {
-                        record.time = record.time.max(stored.time);
-                    }
-                    None
-                }
-                None => None,
-            };
+                None
+            }
+            None => None,
+        };
         self.pass(&key);
         Ok(found.map(|record| (key, record)))
     }

@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::series::Mark;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -231,12 +232,12 @@ fn fingerprint(operation: &Operation) -> u128 {
     hasher.0.digest128()
 }
 
-/// Clears what may differ between the attempts of one request: the time to wait for a lock, and the size limit
-/// of the node that accepted a merge.
+/// Clears what may differ between the attempts of one request: the time to wait for a lock, the size limit of
+/// the node that accepted a merge, and the marks of samples.
 fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
-    if !operation.is_application_command()
-        || matches!(operation, Operation::Load(_) | Operation::Mirror { .. })
-    {
+    let may_wait_or_merge = operation.is_application_command()
+        && !matches!(operation, Operation::Load(_) | Operation::Mirror { .. });
+    if !may_wait_or_merge && !operation.has_marks() {
         return Cow::Borrowed(operation);
     }
     let clear = |step: &mut Step| {
@@ -245,6 +246,7 @@ fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
         }
     };
     let mut operation = operation.clone();
+    operation.replace_ttls(|key, ttl_ms| ttl_ms.filter(|ttl_ms| Mark::decode(key, *ttl_ms).is_none()));
     match &mut operation {
         Operation::Lock(request) => request.wait_ms = 0,
         Operation::Conditional { step, .. } => clear(step),

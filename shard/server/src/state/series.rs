@@ -1,16 +1,42 @@
-//! Reads the samples of a [series](odgm_shard_protocol::model::series).
+//! Reads the samples of a [series](odgm_shard_protocol::model::series), and seeks past those that a result does not
+//! depend on. Times are NTP64.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
-use odgm_shard_protocol::model::series::{Thinning, time_of};
+use bytes::Bytes;
+use odgm_shard_protocol::model::series::{MAX_AHEAD_MS, Thinning, name, time_of};
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Evaluator, Filter, Number, Record, Selection};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
-use odgm_storage::data::{Direction, Keyspace};
+use odgm_storage::data::{Direction, Keyspace, Row as DataRow};
 use serde::Serialize;
 
 use super::layout::{self, Row};
-use super::view::{ObjectView, Records};
+use super::view::ObjectView;
 use crate::Result;
+use crate::ntp::ntp64_ms;
+
+/// Maximum number of samples to read through instead of seeking twice.
+const JUMP_SAMPLES: usize = 64;
+
+/// A stored sample, or the result of an interval with the key of its last sample.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(crate) time: u64,
+    pub(crate) key: ObjectKey,
+    pub(crate) record: Record,
+}
+
+pub(crate) type Samples<'a> = Box<dyn Iterator<Item = Result<Sample>> + Send + 'a>;
+
+/// Reads the selected samples of one object.
+#[derive(Clone, Copy)]
+pub(crate) struct SampleReader<'a> {
+    pub(crate) view: &'a ObjectView,
+    pub(crate) selection: &'a Selection,
+    pub(crate) after: Option<&'a ObjectKey>,
+    /// Called for each row. An error ends the read.
+    pub(crate) check: &'a (dyn Fn() -> Result<()> + Sync),
+}
 
 /// The numbers in one interval.
 #[derive(Serialize)]
@@ -21,75 +47,138 @@ struct Summary {
     mean: Option<f64>,
 }
 
-impl ObjectView {
-    /// Lists the selected samples of one object with their own times. A thinned result has the key of the last
-    /// sample of its interval. `check` is called for each sample, and may end the list with an error.
-    pub(crate) fn samples<'a>(
-        &'a self,
-        selection: &'a Selection,
-        after: Option<&ObjectKey>,
-        check: impl Fn() -> Result<()> + Send + 'a,
-    ) -> Records<'a> {
-        let sample = move |row: Result<(ObjectKey, Record)>| {
-            let (key, record) = check().and(row)?;
-            Ok(time_of(&key).map(|time| (key, Record { time, ..record })))
-        };
-        let samples = Box::new(self.list(selection, after).filter_map(move |row| sample(row).transpose()));
-        match selection.thinning() {
-            Some(thinning) => thin(samples, thinning),
-            None => samples,
-        }
-    }
+/// Selects all entries of an object.
+pub(crate) fn entries_of(object: &ObjectId) -> Selection {
+    Selection::new([vec![object.as_str(), "*"]])
+}
 
-    /// Returns the time from which an object has at most `count` samples.
-    pub(crate) fn start_of_newest(&self, object: &ObjectId, count: usize) -> Result<u64> {
-        let (from, to) =
-            (Bound::Included(layout::entries_from(object, "")), Bound::Excluded(layout::object_end(object)));
-        let (mut start, mut left) = (u64::MAX, count);
-        let mut rows = self.healthy()?.scan(Keyspace::Data, from, to, Direction::Backward);
-        while left > 0
-            && let Some(row) = rows.next()
-        {
-            if let Row::Key(key) = layout::parse_row(&row?.0)?
-                && let Some(time) = time_of(&key)
-            {
-                (start, left) = (time, left - 1);
-            }
-        }
-        Ok(start)
+impl ObjectView {
+    /// Iterates over the ids from `first` on that have rows, without reading their entries.
+    pub(crate) fn ids_from<'a>(&'a self, first: &str) -> impl Iterator<Item = Result<ObjectId>> + use<'a> {
+        let mut from = Bytes::copy_from_slice(first.as_bytes());
+        let mut next = move || -> Result<Option<ObjectId>> {
+            let start = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from.clone()) };
+            let mut rows = self.healthy()?.scan(Keyspace::Data, start, Bound::Unbounded, Direction::Forward);
+            let Some((key, _)) = rows.next().transpose()? else { return Ok(None) };
+            let (Row::Head(object) | Row::Key(ObjectKey { object, .. })) = layout::parse_row(&key)?;
+            from = layout::object_end(&object);
+            Ok(Some(object))
+        };
+        std::iter::from_fn(move || next().transpose())
     }
 }
 
-fn thin<'a>(samples: Records<'a>, thinning: &'a Thinning) -> Records<'a> {
-    let (filter, aggregates) =
-        (Filter::default(), Aggregates { sum: thinning.of.clone(), ..Aggregates::default() });
-    let mut samples = samples.peekable();
-    let mut next = move || {
-        let Some((mut key, mut last)) = samples.next().transpose()? else { return Ok(None) };
-        let interval = thinning.interval(last.time);
-        let evaluator = thinning.of.as_ref().map(|_| Evaluator::new(&filter, &aggregates));
-        let (mut count, mut totals) = (0, Accumulator::default());
-        loop {
-            let number = evaluator.as_ref().and_then(|evaluator| evaluator.evaluate(&last.value)?[0]);
-            count += u64::from(number.is_some());
-            totals.add([number; 3]);
-            match samples.next_if(|row| !row.as_ref().is_ok_and(|(_, next)| next.time >= interval.end)) {
-                Some(row) => (key, last) = row?,
-                None => break,
+impl<'a> SampleReader<'a> {
+    pub(crate) fn new(view: &'a ObjectView, selection: &'a Selection) -> Self {
+        SampleReader { view, selection, after: None, check: &|| Ok(()) }
+    }
+
+    /// Returns the results in a range, oldest first, and thinned out if the selection asks for that.
+    pub(crate) fn read(self, times: Range<u64>) -> Result<Samples<'a>> {
+        match self.selection.thinning() {
+            Some(thinning) => self.thin(times, thinning),
+            None => self.scan(times, Direction::Forward),
+        }
+    }
+
+    /// Returns the range of the newest `count` results. Samples from the future count only if there are too few others.
+    pub(crate) fn newest(self, count: usize, now: u64) -> Result<Range<u64>> {
+        for stop in [now.saturating_add(ntp64_ms(MAX_AHEAD_MS)), u64::MAX] {
+            if let Some(start) = self.count_back(stop, count)? {
+                return Ok(start..stop);
             }
         }
-        if evaluator.is_some() {
-            let [sum, min, max] = totals.result();
-            let mean = sum.filter(|_| count > 0).map(|sum| sum.as_f64() / count as f64);
-            let payload = serde_json::to_vec(&Summary { count, min, max, mean })
-                .expect("numbers are valid JSON")
-                .into();
-            (last.value, last.time) = (
-                Value { payload, encoding: "application/json".to_owned(), attachment: None },
-                interval.start,
-            );
+        Ok(0..u64::MAX)
+    }
+
+    /// Returns the time from which there are `count` results before `stop`, or `None` if there are fewer.
+    fn count_back(self, stop: u64, count: usize) -> Result<Option<u64>> {
+        let mut start = stop;
+        let mut samples = self.scan(0..stop, Direction::Backward)?;
+        for _ in 0..count {
+            let Some(sample) = samples.next().transpose()? else { return Ok(None) };
+            start = sample.time;
+            if let Some(thinning) = self.selection.thinning() {
+                start = thinning.interval(start).start;
+                samples = self.scan(0..start, Direction::Backward)?;
+            }
         }
-        Ok(Some((key, last)))
-    };
-    Box::new(std::iter::from_fn(move || next().transpose()))
+        Ok(Some(start))
+    }
+
+    fn scan(self, times: Range<u64>, direction: Direction) -> Result<Samples<'a>> {
+        let SampleReader { view, selection, after, check } = self;
+        let (data, visibility) = (view.healthy()?, &view.visibility);
+        let nothing: Samples<'a> = Box::new(std::iter::empty());
+        let Some(Ok(object)) = selection.object().map(ObjectId::parse) else { return Ok(nothing) };
+        let Some(own) = layout::read_head_row(data, &object)? else { return Ok(nothing) };
+        let bound = |name: &str| layout::entries_from(&object, name);
+        let starts =
+            selection.entries().start.as_deref().map(bound).into_iter().chain(after.map(layout::value_key));
+        let from = starts.fold(bound(name(times.start).as_str()), Ord::max);
+        let stops = selection.entries().stop.as_deref().map(bound).into_iter();
+        let to = stops.fold(bound(name(times.end).as_str()), Ord::min);
+        if from >= to || visibility.object_has_expired(data, &object, &own)? {
+            return Ok(nothing);
+        }
+        let (head, deletion) = (own.head, visibility.deletion(data, &object)?);
+        let sample = move |row: odgm_storage::Result<DataRow>| -> Result<Option<Sample>> {
+            check()?;
+            let (key, row) = row?;
+            let Row::Key(key) = layout::parse_row(&key)? else { return Ok(None) };
+            let stored = layout::decode_stored(&row)?;
+            let is_wanted = after != Some(&key)
+                && selection.contains(&key)
+                && !visibility.hides(deletion.as_ref(), &key, stored.summary());
+            Ok(time_of(&key).filter(|_| is_wanted).map(|time| Sample {
+                time,
+                key,
+                record: head.record(stored),
+            }))
+        };
+        let rows = data.scan(Keyspace::Data, Bound::Included(from), Bound::Excluded(to), direction);
+        Ok(Box::new(rows.filter_map(move |row| sample(row).transpose())))
+    }
+
+    fn thin(self, times: Range<u64>, thinning: &'a Thinning) -> Result<Samples<'a>> {
+        let (filter, aggregates) =
+            (Filter::default(), Aggregates { sum: thinning.of.clone(), ..Aggregates::default() });
+        let stop = times.end;
+        let mut samples = self.scan(times, Direction::Forward)?.peekable();
+        let mut next = move || -> Result<Option<Sample>> {
+            let Some(mut last) = samples.next().transpose()? else { return Ok(None) };
+            let interval = thinning.interval(last.time);
+            let evaluator = thinning.of.as_ref().map(|_| Evaluator::new(&filter, &aggregates));
+            let (mut count, mut totals) = (0, Accumulator::default());
+            for read in 1_usize.. {
+                if read == JUMP_SAMPLES && evaluator.is_none() {
+                    samples = self.scan(interval.end..stop, Direction::Forward)?.peekable();
+                    return self
+                        .scan(last.time..interval.end.min(stop), Direction::Backward)?
+                        .next()
+                        .transpose();
+                }
+                let number =
+                    evaluator.as_ref().and_then(|evaluator| evaluator.evaluate(&last.record.value)?[0]);
+                count += u64::from(number.is_some());
+                totals.add([number; 3]);
+                match samples.next_if(|row| !row.as_ref().is_ok_and(|next| next.time >= interval.end)) {
+                    Some(row) => last = row?,
+                    None => break,
+                }
+            }
+            if evaluator.is_some() {
+                let [sum, min, max] = totals.result();
+                let mean = sum.filter(|_| count > 0).map(|sum| sum.as_f64() / count as f64);
+                let payload = serde_json::to_vec(&Summary { count, min, max, mean })
+                    .expect("numbers are valid JSON")
+                    .into();
+                last.record.value =
+                    Value { payload, encoding: "application/json".to_owned(), attachment: None };
+                last.time = interval.start;
+            }
+            Ok(Some(last))
+        };
+        Ok(Box::new(std::iter::from_fn(move || next().transpose())))
+    }
 }

@@ -49,7 +49,7 @@ pub struct ObjectView {
     /// Read eagerly, so that every read reports a failure instead of treating it as revision 0.
     revision: Result<u64>,
     gate: Gate,
-    visibility: Visibility,
+    pub(super) visibility: Visibility,
 }
 
 impl ObjectView {
@@ -59,7 +59,7 @@ impl ObjectView {
         let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
         let gate = counters.as_ref().map(|counters| counters.gate).unwrap_or_default();
         let revision = counters.map(|counters| counters.revision);
-        ObjectView { view, revision, gate, visibility: Visibility { has_deletions, horizon: None } }
+        ObjectView { view, revision, gate, visibility: Visibility { has_deletions, ..Visibility::default() } }
     }
 
     /// Returns this view with the keys hidden that have expired at `horizon` but are not yet deleted.
@@ -67,6 +67,17 @@ impl ObjectView {
     pub fn hiding_expired(mut self, horizon: Option<Horizon>) -> Self {
         self.visibility.horizon = horizon;
         self
+    }
+
+    /// Returns this view without hiding the samples of a series by their own deadlines.
+    pub(crate) fn sparing_samples(mut self) -> Self {
+        self.visibility.spares_samples = true;
+        self
+    }
+
+    /// Returns the recorded steps of the clock, oldest first.
+    pub(crate) fn steps(&self) -> Result<Vec<expiry::ClockStep>> {
+        expiry::read_steps(self.healthy()?)
     }
 
     /// Returns the number of objects, keys and bytes in this view. Expired keys count until they are deleted.
@@ -148,10 +159,13 @@ impl ObjectView {
         let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
         let Some(stored) = read_value_beside(view, &row, key)? else { return Ok(None) };
         let is_hidden = match key.entry {
-            None => self.visibility.has_expired(stored.summary()),
+            None => self.visibility.has_expired(key, stored.summary()),
             Some(_) => {
-                self.visibility.hides(self.visibility.deletion(view, &key.object)?.as_ref(), stored.summary())
-                    || self.visibility.object_has_expired(view, &key.object, &row)?
+                self.visibility.hides(
+                    self.visibility.deletion(view, &key.object)?.as_ref(),
+                    key,
+                    stored.summary(),
+                ) || self.visibility.object_has_expired(view, &key.object, &row)?
             }
         };
         Ok((!is_hidden).then(|| row.head.record(stored)))
@@ -186,7 +200,7 @@ impl ObjectView {
             return Ok(None);
         }
         let stored =
-            read_value_row(view, key)?.filter(|stored| self.visibility.has_expired(stored.summary()));
+            read_value_row(view, key)?.filter(|stored| self.visibility.has_expired(key, stored.summary()));
         Ok(stored.map(|stored| Due { key: key.clone(), expires_unix_ms: stored.expires_unix_ms }))
     }
 

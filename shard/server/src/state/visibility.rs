@@ -2,6 +2,7 @@
 //! until they are removed: the entries of a [deleted](super::deletion) object, and keys that expired before a
 //! [`Horizon`].
 
+use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::DataView;
 
@@ -17,6 +18,8 @@ pub(crate) struct Visibility {
     /// Whether any object has a [`Deletion`]. If not, deletions are never looked up.
     pub(crate) has_deletions: bool,
     pub(crate) horizon: Option<Horizon>,
+    /// Whether a retention decides on samples, so that their own deadlines do not hide them.
+    pub(crate) spares_samples: bool,
 }
 
 /// Whether an object has any entries other than expired ones.
@@ -33,13 +36,14 @@ impl Visibility {
         if self.has_deletions { deletion::read(view, object) } else { Ok(None) }
     }
 
-    pub(crate) fn has_expired(&self, value: Summary) -> bool {
+    pub(crate) fn has_expired(&self, key: &ObjectKey, value: Summary) -> bool {
         self.horizon.as_ref().is_some_and(|horizon| horizon.has_passed(value.time, value.expires_unix_ms))
+            && !(self.spares_samples && time_of(key).is_some())
     }
 
     /// Returns whether a value of an object with this deletion is hidden.
-    pub(crate) fn hides(&self, deletion: Option<&Deletion>, value: Summary) -> bool {
-        self.has_expired(value) || deletion.is_some_and(|deletion| deletion.covers(value.time))
+    pub(crate) fn hides(&self, deletion: Option<&Deletion>, key: &ObjectKey, value: Summary) -> bool {
+        self.has_expired(key, value) || deletion.is_some_and(|deletion| deletion.covers(value.time))
     }
 
     /// Returns whether the object's own value has expired, which also deletes its entries.
@@ -53,8 +57,9 @@ impl Visibility {
         if !self.horizon.as_ref().is_some_and(|horizon| horizon.may_have_passed(deadline)) {
             return Ok(false);
         }
-        let own = layout::read_value_beside(view, row, &ObjectKey { object: object.clone(), entry: None })?;
-        Ok(own.is_some_and(|own| self.has_expired(own.summary())))
+        let key = ObjectKey { object: object.clone(), entry: None };
+        let own = layout::read_value_beside(view, row, &key)?;
+        Ok(own.is_some_and(|own| self.has_expired(&key, own.summary())))
     }
 
     /// Determines whether an object has a visible value or entry. Entries are read only if all of them may be
@@ -78,13 +83,13 @@ impl Visibility {
         let rows = layout::summaries(view, layout::entries_from(object, ""), layout::object_end(object));
         for (read, row) in rows.enumerate() {
             let (key, value) = row?;
-            if !self.hides(deletion.as_ref(), value) {
+            if !self.hides(deletion.as_ref(), &key, value) {
                 return Ok(Remaining::Some);
             }
             if read == limit {
                 return Ok(if counts_deleted { Remaining::None } else { Remaining::Unknown });
             }
-            if self.has_expired(value) {
+            if self.has_expired(&key, value) {
                 expired(Due { key, expires_unix_ms: value.expires_unix_ms });
             }
         }

@@ -39,6 +39,9 @@ pub struct CaptureSpec {
     /// Keeps every sample for this long after its own time, instead of the last value of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub series: Option<Period>,
+    /// Whether a series at `limits.bytes` drops its oldest samples instead of refusing new ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_oldest: bool,
 }
 
 impl CaptureSpec {
@@ -51,6 +54,7 @@ impl CaptureSpec {
             every: None,
             strip_prefix: None,
             series: None,
+            drop_oldest: false,
         }
     }
 
@@ -88,6 +92,9 @@ impl CaptureSpec {
         }
         if self.series.is_some() && (self.object_chunks.is_some() || self.ttl.is_some()) {
             return Err(self.invalid("is a series, which takes neither object_chunks nor ttl"));
+        }
+        if self.drop_oldest && self.series.is_none() {
+            return Err(self.invalid("has drop_oldest, which requires series"));
         }
         let periods = [
             ("series", self.series, MAX_AGE, "36500d"),

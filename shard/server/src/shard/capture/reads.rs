@@ -134,15 +134,16 @@ impl<R: Runtime> RequestHandler<R> {
             Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
         };
         let limits = self.limits.borrow().clone();
+        let timeout = wanted.timeout.unwrap_or(limits.list_timeout);
+        let deadline = R::uptime() + timeout;
         let Ok(mut permit) = R::timeout(limits.timeout, self.budget.stream_permit()).await else {
             return self.refuse(Plane::Data, get.query, refusal::busy("too many lists are being streamed"));
         };
-        let deadline = R::uptime() + limits.list_timeout;
         let mut streamed = Box::pin(R::blocking(move || {
             let Get { query, _reservation, .. } = get;
             let (view, replies) = (self.view(horizon), query.stream());
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
-            let check = || if is_over() { Err(Error::Timeout(limits.list_timeout)) } else { Ok(()) };
+            let check = || if is_over() { Err(Error::Timeout(timeout)) } else { Ok(()) };
             let send = |view| contain(|| self.send_captured(&view, &wanted, &replies, &check))?;
             match view.and_then(send) {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
@@ -179,7 +180,7 @@ impl<R: Runtime> RequestHandler<R> {
         }
         if wanted.capture.series.is_some() {
             return series::read(view, wanted, check, &mut |key, sample| {
-                send(key, Some(sample.value), sample.time)
+                send(key, Some(sample.record.value), sample.time)
             })
             .map_err(refusal::of);
         }

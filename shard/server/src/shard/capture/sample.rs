@@ -20,9 +20,6 @@ use crate::state::{ObjectView, Origin, Step};
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
 
-/// How far the timestamp of a sample of a series may be ahead of the node's clock.
-const MAX_AHEAD_MS: u64 = 60_000;
-
 /// Maximum number of changes that [`last_changes`] searches for deletes.
 const SEARCHED_CHANGES: usize = 1 << 16;
 
@@ -89,7 +86,7 @@ impl HeldSample {
 pub(super) fn remaining(retention: Duration, time: u64, now: u64) -> Option<Duration> {
     let (time, now) = (unix_ms(time), unix_ms(now));
     let left = time.saturating_add(millis(retention)).saturating_sub(now);
-    (left > 0 && time <= now + MAX_AHEAD_MS).then(|| Duration::from_millis(left))
+    (left > 0 && time <= now + series::MAX_AHEAD_MS).then(|| Duration::from_millis(left))
 }
 
 /// A change that this replica applied while it was not serving.

@@ -1,12 +1,13 @@
 //! What a get on captured keys asks for. Parameters that are not read here belong to the application.
 
 use odgm_shard_protocol::model::series::Thinning;
-use odgm_shard_protocol::protocol::parameters::shown;
+use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration, shown};
 use odgm_shard_protocol::protocol::{Refusal, request};
 use odgm_transport::session::Query;
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::{KeyExpr, intersects, keyexpr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::inbox::Get;
 use super::publishers::Publishers;
@@ -23,6 +24,10 @@ pub(super) struct Wanted {
     pub(super) thinning: Option<Thinning>,
     /// The number of newest samples of each key, unless all in the window are wanted.
     pub(super) newest: Option<usize>,
+    /// The wall clock, NTP64.
+    pub(super) now: u64,
+    /// How long the caller of a series waits. zenoh tells a queryable neither that, nor when the caller gives up.
+    pub(super) timeout: Option<Duration>,
     publishers: Option<Arc<Publishers>>,
 }
 
@@ -49,12 +54,15 @@ impl Wanted {
         let depth =
             parameter(query, "_max").and_then(|max| max.parse().ok()).unwrap_or(MAX_HISTORY).min(MAX_HISTORY);
         let newest = if publishers.is_some() { Some(depth) } else { window.is_none().then_some(1) };
+        let timeout = capture.series.and_then(|_| duration(parameter(query, "timeout")?));
         Ok(Wanted {
             capture: capture.clone(),
             keys: keys.clone(),
             window,
             thinning,
             newest,
+            now,
+            timeout: timeout.map(|timeout| timeout.min(MAX_TIMEOUT)),
             publishers: publishers.clone(),
         })
     }

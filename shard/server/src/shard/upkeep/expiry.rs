@@ -13,6 +13,8 @@ use crate::Result;
 use crate::replication::LogTime;
 use crate::runtime::Runtime;
 use crate::shard::deadline::EarliestDeadline;
+use crate::shard::retention::{SampleClock, sweep};
+use crate::shard::series::Series;
 use crate::state::{ClockStep, Due, Upkeep};
 
 /// Maximum number of keys per command.
@@ -22,6 +24,7 @@ const EXPIRE_KEYS: usize = 500;
 pub(super) struct Expiry {
     replica: Replica,
     encoder: Arc<ReplyEncoder>,
+    series: Arc<Series>,
     earliest: Arc<EarliestDeadline>,
     /// No key has an earlier deadline, except those recorded in [`EarliestDeadline`] since the last sweep.
     swept_unix_ms: u64,
@@ -33,10 +36,16 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub(super) fn new(replica: Replica, encoder: Arc<ReplyEncoder>, earliest: Arc<EarliestDeadline>) -> Self {
+    pub(super) fn new(
+        replica: Replica,
+        encoder: Arc<ReplyEncoder>,
+        series: Arc<Series>,
+        earliest: Arc<EarliestDeadline>,
+    ) -> Self {
         Expiry {
             replica,
             encoder,
+            series,
             earliest,
             swept_unix_ms: 0,
             swept_by_clock: BTreeMap::new(),
@@ -102,7 +111,8 @@ impl Expiry {
         let mut after: Option<Due> = None;
         loop {
             let time = time.clone();
-            let (due, last) = self
+            let rule = self.series.rule();
+            let (due, spared, last) = self
                 .replica
                 .read::<R, _>(move |view| {
                     let mut due = match &after {
@@ -120,9 +130,16 @@ impl Expiry {
                         }
                         due = of_clock;
                     }
-                    Ok((due, last))
+                    let spared = match &rule {
+                        Some(rule) => sweep::spare(view, rule, &SampleClock::new(view, &time)?, &mut due)?,
+                        None => Vec::new(),
+                    };
+                    Ok((due, spared, last))
                 })
                 .await?;
+            for upkeep in spared {
+                self.replica.propose::<R>(upkeep).await?;
+            }
             if !due.is_empty() {
                 self.replica.propose::<R>(Upkeep::Expire(due)).await?;
             }

@@ -1,5 +1,7 @@
 //! Runs a transaction: its checks, then the steps of one branch.
 
+use odgm_shard_protocol::model::series::Mark;
+
 use super::{Executor, REWRITTEN_BYTES, Tried};
 use crate::Result;
 use crate::state::{Check, CheckKind, Origin, Refusal, Step, StepDone, TxnDone};
@@ -53,7 +55,7 @@ impl Executor<'_, '_> {
         Ok(TxnDone { results, ..self.summary(before) })
     }
 
-    /// Runs puts and deletes, which cannot be refused once the first has run.
+    /// Runs puts and deletes, which cannot be refused once the first has run. Only dropped samples have results.
     pub(super) fn load(&mut self, steps: Vec<Step>) -> Tried<TxnDone> {
         for step in &steps {
             if let Some(refusal) = self.refuse_data_in_lock(step, None)? {
@@ -61,12 +63,15 @@ impl Executor<'_, '_> {
             }
         }
         let before = self.counters.revision;
+        let mut results = Vec::new();
         for step in steps {
-            if let Err(refusal) = self.step(step)? {
-                return Ok(Err(refusal));
+            let dropped = (step.mark() == Some(Mark::Dropped)).then(|| step.key().object.clone());
+            match self.step(step)? {
+                Ok(done) => results.extend(dropped.map(|object| StepDone { object, done })),
+                Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        Ok(Ok(self.summary(before)))
+        Ok(Ok(TxnDone { results, ..self.summary(before) }))
     }
 
     /// Returns the result of the steps since revision `before`, without their own results.

@@ -49,7 +49,21 @@ impl Executor<'_, '_> {
                 }
             }
             Upkeep::Adopt(handoff) => return self.adopt(*handoff),
-            Upkeep::Expire(_) if self.counters.gate.mode != Mode::Open => {}
+            Upkeep::Expire(_) | Upkeep::RemoveSamples(_) | Upkeep::KeepSamples(_)
+                if self.counters.gate.mode != Mode::Open => {}
+            Upkeep::RemoveSamples(keys) => {
+                for key in keys {
+                    self.delete(key)?;
+                }
+            }
+            Upkeep::KeepSamples(marks) => {
+                for (key, mark) in marks {
+                    if let Some(stored) = self.overlay.value(&key)?.cloned() {
+                        self.overlay.rewritten_bytes += stored.value.size() as u64;
+                        self.set(key, stored.value, mark)?;
+                    }
+                }
+            }
             Upkeep::Expire(due) => {
                 let now_ms = unix_ms(self.counters.log_time);
                 for Due { key, expires_unix_ms } in due {
