@@ -151,6 +151,14 @@ impl Lister<'_> {
         self
     }
 
+    /// Starts the list of one object of a series at its newest `count` samples, or intervals of a [step](Lister::step).
+    /// Samples that arrive meanwhile may follow. Nodes before version 0.4 refuse this with `INVALID_PARAMETER`.
+    #[must_use]
+    pub fn last(mut self, count: u32) -> Self {
+        self.pages.last = Some(count);
+        self
+    }
+
     /// Keeps only the objects that an index finds, and lists them in index order.
     ///
     /// The collection must have the index; [`GridClient::admin`] shows how to create one.

@@ -73,6 +73,7 @@ pub(super) struct Pages {
     pub(super) selected: Selected,
     pub(super) range: NameRange,
     pub(super) thinning: Option<Thinning>,
+    pub(super) last: Option<u32>,
     pub(super) filter: Filter,
     pub(super) aggregates: Aggregates,
 }
@@ -84,6 +85,7 @@ impl Pages {
             selected,
             range: NameRange::default(),
             thinning: None,
+            last: None,
             filter: Filter::default(),
             aggregates: Aggregates::default(),
         }
@@ -136,6 +138,8 @@ impl Pages {
         let step = self.thinning.as_ref().map(|thinning| duration_text(thinning.step));
         given.extend(step.as_deref().map(|step| ("step", step)));
         given.extend(self.thinning.iter().flat_map(|thinning| &thinning.of).map(|of| ("of", of.as_str())));
+        let last = self.last.filter(|_| cursor.is_none()).map(|count| count.to_string());
+        given.extend(last.as_deref().map(|last| ("last", last)));
         let separator = client.known_partitioner(collection).to_string();
         given.extend((!separator.is_empty()).then_some(("partition_by", separator.as_str())));
         let (filter, timeout) =
@@ -143,7 +147,9 @@ impl Pages {
         given.extend((!self.filter.is_empty()).then_some(("where", filter.as_str())));
         given.extend(self.aggregates.parameters().map(|(name, pointer)| (name, pointer.as_str())));
         // The node ends such a page after half of the timeout, so that it arrives before the deadline.
-        given.extend(self.evaluates().then_some(("timeout", timeout.as_str())));
+        let has = |wanted: &str| given.iter().any(|(name, _)| *name == wanted);
+        let needs_timeout = (self.evaluates() || has("step") || has("last")) && !has("timeout");
+        given.extend(needs_timeout.then_some(("timeout", timeout.as_str())));
         if let Some(Find { index, eq, ge, lt }) = find {
             given.push(("index", index));
             let bounds = [("eq", eq), ("ge", ge), ("lt", lt)];

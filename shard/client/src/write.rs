@@ -137,7 +137,7 @@ impl From<PutCondition> for Condition {
 pub struct Acknowledged {
     /// The request id that the change was sent with.
     pub rid: String,
-    /// The object's revision after the change.
+    /// The object's revision after the change. After a put, 0 means that a series dropped the sample for its time.
     pub revision: u64,
     /// The revision of the object's first change.
     pub created_revision: u64,

@@ -59,6 +59,7 @@ pub(super) async fn collection(
             storage,
             capture,
             series,
+            drop_oldest_at,
             index,
             rid,
         } => {
@@ -66,7 +67,10 @@ pub(super) async fn collection(
                 Some(path) => read(path)?,
                 None => {
                     let mut capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
-                    capture.iter_mut().for_each(|capture| capture.series = series);
+                    for capture in &mut capture {
+                        capture.series = series;
+                        capture.drop_oldest = drop_oldest_at.is_some();
+                    }
                     let given = [
                         ("partitions", partitions.map(|n| json!(n))),
                         ("partition_by", partition_by.map(|separator| json!(separator))),
@@ -74,6 +78,7 @@ pub(super) async fn collection(
                         ("replication", replication.map(|kind| json!(kind))),
                         ("storage", storage.map(|storage| json!(storage))),
                         ("capture", (!capture.is_empty()).then(|| json!(capture))),
+                        ("limits", drop_oldest_at.map(|bytes| json!({"bytes": bytes}))),
                         ("indexes", (!index.is_empty()).then(|| json!(index))),
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));

@@ -71,6 +71,7 @@ fn read(options: u8, bytes: &[u8]) -> Result<Vec<Write>, String> {
         id_from_row: has(ID_FROM_ROW) && !has(ID),
         id_prefix: None,
         overwrite: false,
+        series: None,
         format: None,
         charset: has(LATIN_1).then_some(Charset::Latin1),
         text: Vec::from_iter(has(TEXT).then(|| "text".to_owned())),

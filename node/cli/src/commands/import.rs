@@ -14,6 +14,7 @@ mod numbered;
 pub(super) mod objects;
 mod plain;
 mod record;
+mod recording;
 mod rows;
 mod shape;
 pub(super) mod source;
@@ -63,8 +64,14 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     let described =
         client.admin(&format!("collections/{collection}"), None, &[], None).await.unwrap_or_default();
     let (limit, history) = (value_limit(&described), arguments.history);
+    let series = match &arguments.series {
+        Some(key) => Some(Box::pin(recording::find(client, &collection, key)).await?),
+        None => None,
+    };
+    let is_recording = series.is_some();
     let checking = tokio::task::spawn_blocking(move || {
         let mut source = Source::open(&arguments)?;
+        source.series = series;
         let contents = source.check(limit)?;
         let numbered = (arguments.id_from_row && !arguments.overwrite)
             .then(|| Numbered::read(&mut source, arguments.id_prefix.unwrap_or_default()))
@@ -85,10 +92,13 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     contents.notes.iter().for_each(|note| say(&format!("{name}: {note}")));
 
     let mut expired = 0;
+    let mut dropped = 0;
     if !is_dry_run {
         let mut options = CopyOptions::default();
+        // The role of a robot may cover only its own objects.
+        options.per_key = is_recording;
         options.history = match history {
-            ImportHistory::Auto if exceeds_history(&described, &contents) => {
+            ImportHistory::Auto if !is_recording && exceeds_history(&described, &contents) => {
                 say(
                     "the file is larger than the collection's history, which is therefore discarded; see --history",
                 );
@@ -101,6 +111,7 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
             let stored = counted(loader.stored(), "key");
             say(&format!("the import is incomplete after at least {stored}; it is safe to run it again"));
         })?;
+        dropped = loader.dropped();
     }
     let mut what = counted(contents.objects, "object");
     if contents.keys != contents.objects {
@@ -116,10 +127,18 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
         "objects": contents.objects,
         "keys": contents.keys,
         "expired": expired,
+        "dropped": dropped,
         "dry_run": is_dry_run,
         "notes": contents.notes,
     });
-    progress::summary(format, Stream::Stdout, started, &text, fields)
+    progress::summary(format, Stream::Stdout, started, &text, fields)?;
+    if dropped > 0 {
+        let dropped = counted(dropped, "sample");
+        return Err(Failure::Refused(format!(
+            "the series dropped {dropped} older than its retention or over a minute ahead, and stored the others"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the size limit of the collection's values.
@@ -142,10 +161,18 @@ fn exceeds_history(described: &Value, contents: &Contents) -> bool {
 /// Writes the keys of a checked source. Returns the number of those that were skipped because they had expired.
 async fn load(loader: &mut Loader, source: Source, keys: u64) -> Result<u64, Failure> {
     let bar = progress::bar("importing", Some(keys), Unit::Items);
-    let (sender, mut chunks) = mpsc::channel(READ_AHEAD);
+    let is_recording = source.series.is_some();
+    let (sender, mut chunks) = mpsc::channel::<Vec<Write>>(READ_AHEAD);
     let reading = tokio::task::spawn_blocking(move || send_chunks(source, keys, &sender));
     while let Some(chunk) = chunks.recv().await {
-        loader.write(chunk).await?;
+        if is_recording {
+            // The loader would not split the writes of one object to suit a slow link.
+            for write in chunk {
+                loader.write([write]).await?;
+            }
+        } else {
+            loader.write(chunk).await?;
+        }
         bar.set_position(loader.stored());
     }
     let expired = joined(reading)

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use odgm_node_daemon::json::{sample_time, step_time};
-use odgm_shard_client::{ClientError, GridClient, Listed, Selected};
+use odgm_shard_client::{ClientError, GridClient, Listed, Lister, Selected};
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
-use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_protocol::protocol::{Cause, Code, Refusal};
 use odgm_shard_server::cluster::capture::CapturedNames;
 
 use super::arguments::{History, KeyArgument};
@@ -58,15 +58,18 @@ pub(super) async fn print(
     history: &History,
 ) -> Result<(), Failure> {
     let partition = Some(client.partition(&collection, &key.object).await?);
-    let selected =
-        Selected { partition, values: true, page: PAGE, ..selected(&collection, format!("{key}/*")) };
     let (start, stop) = (history.since.map_or(0, ntp64), history.until.map_or(u64::MAX, ntp64));
-    let mut lister =
-        client.list(selected).start(series::name(start).as_str()).stop(series::name(stop).as_str());
-    if let Some(step) = history.step {
-        lister = lister.step(step, history.of.as_deref());
-    }
-    let (mut newest, mut is_empty) = (VecDeque::new(), true);
+    let list = |page: usize| {
+        let selected =
+            Selected { partition, values: true, page, ..selected(&collection, format!("{key}/*")) };
+        let lister =
+            client.list(selected).start(series::name(start).as_str()).stop(series::name(stop).as_str());
+        match history.step {
+            Some(step) => lister.step(step, history.of.as_deref()),
+            None => lister,
+        }
+    };
+    let mut is_empty = true;
     let mut show = |sample: Listed| {
         let time = if history.step.is_some() { step_time(&sample) } else { sample_time(&sample) };
         let Some(time) = time else { return Ok(()) };
@@ -78,20 +81,43 @@ pub(super) async fn print(
         shown["time"] = time.into();
         output::raw(format!("{separator}\n{shown}").as_bytes())
     };
-    while let Some(page) = lister.next_page().await? {
-        newest.extend(page.objects);
-        match history.limit {
-            Some(limit) => drop(newest.drain(..newest.len().saturating_sub(limit))),
-            None => newest.drain(..).try_for_each(&mut show)?,
+    let mut left = history.limit.unwrap_or(usize::MAX);
+    let mut lister = match history.limit {
+        Some(limit) => list(limit.min(PAGE)).last(u32::try_from(limit).unwrap_or(u32::MAX)),
+        None => list(PAGE),
+    };
+    while left > 0 {
+        match lister.next_page().await {
+            Err(ClientError::Refused(refused))
+                if refused.cause() == Some(Cause::UnknownParameter("last")) =>
+            {
+                Box::pin(tail(list(PAGE), left)).await?.into_iter().try_for_each(&mut show)?;
+                break;
+            }
+            page => {
+                let Some(page) = page? else { break };
+                let count = page.objects.len().min(left);
+                page.objects.into_iter().take(count).try_for_each(&mut show)?;
+                left -= count;
+            }
         }
     }
-    newest.into_iter().try_for_each(show)?;
     match format {
         Format::Json => output::line(if is_empty { "[]" } else { "\n]" })?,
         Format::Text if is_empty => output::say(&format!("{collection}/{key} has no sample in that range")),
         Format::Text => {}
     }
     Ok(())
+}
+
+/// Reads a whole list for its last keys, as nodes before version 0.4 require.
+async fn tail(mut lister: Lister<'static>, count: usize) -> Result<VecDeque<Listed>, ClientError> {
+    let mut newest = VecDeque::new();
+    while let Some(page) = lister.next_page().await? {
+        newest.extend(page.objects);
+        newest.drain(..newest.len().saturating_sub(count));
+    }
+    Ok(newest)
 }
 
 fn ntp64(time: SystemTime) -> u64 {

@@ -111,6 +111,7 @@ paths:
         - {name: min, in: query, description: *aggregate, schema: *string}
         - {name: max, in: query, description: *aggregate, schema: *string}
         - {name: _time, in: query, description: "The samples of one key of a series, such as `[now(-1h)..]`", schema: *string}
+        - {name: last, in: query, description: Only this many of the newest results of a series, schema: {type: integer, minimum: 1}}
         - {name: step, in: query, description: One result for each such interval of a series, schema: *duration}
         - {name: of, in: query, description: The JSON pointer of the number that each interval summarizes, schema: *string}
         - *cons

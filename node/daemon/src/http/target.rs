@@ -107,7 +107,7 @@ impl Target {
                 map.collections.iter().filter(|(_, it)| is_match(CapturedNames::new(&it.record.capture))),
             )
         };
-        let is_past = parameters.contains_key(TIME) || parameters.contains_key("step");
+        let is_past = [TIME, "step", "last"].into_iter().any(|name| parameters.contains_key(name));
         let mut capturing = Some(of_kind(is_past))
             .filter(|found| !found.is_empty())
             .unwrap_or_else(|| of_kind(!is_past))
@@ -170,6 +170,12 @@ impl Objects {
     /// Turns a read of one key of a series into the list of its samples.
     pub(super) fn select_samples(&mut self, parameters: &mut Parameters) -> Result<()> {
         let wrong = |message| HttpError::new(Code::InvalidParameter, message);
+        if let Some(last) = parameters.get("last").filter(|_| self.captured.is_series()).cloned() {
+            parameters.entry("limit".to_owned()).or_insert(last);
+            if !self.has_wildcard() {
+                parameters.entry(TIME.to_owned()).or_insert_with(|| "[..]".to_owned());
+            }
+        }
         let Some(time) = parameters.remove(TIME) else {
             let is_own_name =
                 self.captured.is_series() && self.captured.is_narrowed() && !self.has_wildcard();

@@ -26,6 +26,7 @@ class Capture:
 
     def __init__(self, description: Mapping[str, Any]) -> None:
         self.keys: str = description["keys"]
+        self.is_series = bool(description.get("series"))
         self._prefix = self.keys.partition("*")[0].split("/")[:-1]
         self._id_prefix = "" if description.get("strip_prefix") else _escape("/".join(self._prefix) + "//")
         self._chunks: int | None = description.get("object_chunks")

@@ -2,8 +2,10 @@
 
 import builtins
 import contextlib
+import itertools
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from datetime import datetime
 from typing import TypedDict
 
 import zenoh
@@ -24,6 +26,8 @@ from ._queue import Claims, Search
 from ._transaction import Check, Step, TransactionResult
 from ._values import Duration, Event, Item, Json, Value, Written
 from ._watch import Leaders, OpeningWatch, open_watch
+
+_UPLOADED_AT_ONCE = 5000
 
 
 class WriteOptions(TypedDict, total=False):
@@ -155,6 +159,23 @@ class Collection:
                 (key, Request(parameters, *_encode.payload(value, encoding)))
             )
         return await _many.write(self._client, self.name, commands)
+
+    async def upload(
+        self, name: str, samples: Iterable[tuple[datetime | float, Value]], *, encoding: str | None = None
+    ) -> builtins.list[datetime | float]:
+        """Stores a recording of one key of a series, and returns the times that were too old or too far ahead.
+
+        Each sample is a time, as a `datetime` or in Unix seconds, and a value. It is safe to upload samples again.
+        """
+        if not any(capture.is_series for capture in await self._client.captures(self.name, 0)):
+            raise InvalidKey(f"collection {self.name} is not a series")
+        stored, rest = await self.stored_key(name), iter(samples)
+        dropped: builtins.list[datetime | float] = []
+        while chunk := tuple(itertools.islice(rest, _UPLOADED_AT_ONCE)):
+            keyed = [(f"{stored}/{_encode.sample_name(time)}", time, value) for time, value in chunk]
+            written = await self.put_many({key: value for key, _, value in keyed}, encoding=encoding)
+            dropped += [time for key, time, _ in keyed if not written[key].revision]
+        return dropped
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""

@@ -4,7 +4,7 @@ import json
 import math
 import re
 from collections.abc import Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from urllib.parse import quote
 
 import zenoh
@@ -105,6 +105,14 @@ def millis(seconds: float) -> str:
 
 def ttl(duration: Duration | None) -> str | None:
     return None if duration is None else millis(positive(duration, "ttl"))
+
+
+def sample_name(time: datetime | float) -> str:
+    """Returns the entry name of a sample: its time to the microsecond, as NTP64."""
+    unix = time.timestamp() if isinstance(time, datetime) else time
+    if not 0 <= unix < 2**32 - 1:
+        raise InvalidParameter(f"the time of a sample must be from 1970 to 2105, as a datetime or in seconds, not {time}")
+    return f"{(round(unix * 1_000_000) << 32) // 1_000_000:016x}"
 
 
 def rid(text: str) -> str:

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::bulk::Write;
 
@@ -23,6 +24,11 @@ impl Batch {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns whether a series might drop one of the writes.
+    pub(super) fn has_samples(&self) -> bool {
+        self.writes.values().any(|(_, write)| write.value.is_some() && time_of(&write.key).is_some())
     }
 
     /// Returns whether a write can be added. It cannot follow the delete of its object.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::refusal::repartitioning;
+use odgm_shard_protocol::protocol::reply::decode_txn;
 use odgm_shard_protocol::protocol::{Body, Plane, bulk, pack};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
@@ -46,6 +47,7 @@ struct Target {
     partitions: u32,
     partitioner: Partitioner,
     stored: AtomicU64,
+    dropped: AtomicU64,
     in_flight: Semaphore,
 }
 
@@ -80,6 +82,7 @@ impl Loader {
             partitions,
             partitioner: meta.partitioner(),
             stored: 0.into(),
+            dropped: 0.into(),
             in_flight: Semaphore::new(IN_FLIGHT),
         };
         Ok(Loader {
@@ -104,6 +107,11 @@ impl Loader {
     /// Returns the number of writes that are acknowledged.
     pub fn stored(&self) -> u64 {
         self.target.stored.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many of the acknowledged writes were samples that a series dropped for their times.
+    pub fn dropped(&self) -> u64 {
+        self.target.dropped.load(Ordering::Relaxed)
     }
 
     /// Adds writes, whose `expiry_ms` is Unix time. The consecutive writes of one object in a call are applied
@@ -198,8 +206,11 @@ impl Target {
     /// The `expiry_ms` of the write is a time to live.
     async fn store_key(&self, client: &GridClient, Write { key, value, expiry_ms }: Write) -> Result<()> {
         let ttl = (expiry_ms > 0).then(|| format!("{expiry_ms}ms"));
+        let is_put = value.is_some();
         let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
-        client.edit(&self.collection, &key, edit, Condition::None, None).await.map(drop)
+        let done = client.edit(&self.collection, &key, edit, Condition::None, None).await?;
+        self.dropped.fetch_add(u64::from(is_put && done.revision == 0), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Sends a batch until it is acknowledged.
@@ -234,7 +245,15 @@ impl Target {
                 Body { payload: Some(payload.clone()), encoding: pack::ENCODING.into(), attachment: None };
             let request = Request { parameters, body, wait: Duration::ZERO };
             match client.send(&self.collection, key.clone(), request, &rid).await {
-                Ok(_) => return Ok(()),
+                Ok(reply) => {
+                    if batch.has_samples()
+                        && let Some(done) = decode_txn(&reply)
+                    {
+                        let dropped = done.results.iter().filter(|step| step.done.revision == 0).count();
+                        self.dropped.fetch_add(dropped as u64, Ordering::Relaxed);
+                    }
+                    return Ok(());
+                }
                 Err(error) if error.is_misdirected() => return Err(error),
                 Err(error) => retry.after_error(error).await?,
             }

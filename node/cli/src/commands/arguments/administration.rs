@@ -40,6 +40,9 @@ pub enum Collection {
         /// Keep every captured sample for this long, such as 30d.
         #[arg(long, value_name = "DURATION", requires = "capture", conflicts_with_all = ["file", "index"])]
         series: Option<odgm_shard_protocol::quantity::Period>,
+        /// Limit the series to this size, such as 2GiB, and drop its oldest samples beyond it.
+        #[arg(long, value_name = "SIZE", requires = "series", conflicts_with_all = ["file", "index"])]
+        drop_oldest_at: Option<odgm_shard_protocol::quantity::Size>,
         /// Index a JSON field of the values, such as battery=/battery. May be repeated.
         #[arg(long, value_name = "NAME=/POINTER", value_parser = index)]
         index: Vec<IndexRecord>,

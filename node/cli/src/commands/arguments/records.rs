@@ -59,6 +59,10 @@ pub struct Import {
     /// With --id-from-row: replace existing objects.
     #[arg(long, requires = "id_from_row", conflicts_with = "id")]
     pub overwrite: bool,
+    /// Upload a recording: store each row as a sample of this key of a series. --id names its time, in UTC
+    /// (2026-12-01T08:00:00.25Z) or in Unix seconds.
+    #[arg(long, value_name = "KEY", requires = "id", conflicts_with_all = ["id_from_row", "id_prefix", "history"])]
+    pub series: Option<String>,
     /// The format. By default it is detected.
     #[arg(long, value_enum)]
     pub format: Option<RecordFormat>,

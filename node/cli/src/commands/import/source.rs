@@ -5,7 +5,7 @@ use std::path::Path;
 
 use indicatif::ProgressBar;
 use odgm_shard_client::copy::Write;
-use odgm_shard_protocol::object::Value;
+use odgm_shard_protocol::object::{ObjectId, Value};
 use odgm_transport::wire;
 
 use super::cell::Decimal;
@@ -17,7 +17,7 @@ use super::keys::Keys;
 use super::plain::Plain;
 use super::record::{Problem, Visit};
 use super::text::Text;
-use super::{json, shape};
+use super::{json, recording, shape};
 use crate::backup::Location;
 use crate::commands::arguments::{Import, RecordFormat};
 use crate::commands::progress::{self, Unit};
@@ -26,6 +26,8 @@ use crate::commands::progress::{self, Unit};
 pub(crate) struct Source {
     text: Text,
     reader: Reader,
+    /// The object whose samples the rows are. Their ids are then times.
+    pub(super) series: Option<ObjectId>,
 }
 
 enum Reader {
@@ -59,7 +61,7 @@ impl Source {
                 Reader::Json(Ids::of(arguments))
             }
         };
-        Ok(Source { text, reader })
+        Ok(Source { text, reader, series: None })
     }
 
     /// Checks all that can be checked without writing. `limit` is the maximum size of a value.
@@ -82,6 +84,7 @@ impl Source {
         }
         suspects.finish().map_err(|problem| match self.reader {
             Reader::Json(None) | Reader::Exported(_) => problem,
+            _ if self.series.is_some() => problem,
             _ => Problem::File(format!(
                 "{problem}; if these are different objects, name more columns with --id, or use --id-from-row"
             )),
@@ -92,6 +95,14 @@ impl Source {
     /// Visits all keys, and advances the bar by the bytes read.
     pub(crate) fn read(&mut self, bar: &ProgressBar, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
         let input = bar.wrap_read(self.text.reader()?);
+        let series = self.series.as_ref();
+        let visit: Visit<'_> = &mut |line: u64, mut write: Write| -> Result<(), Problem> {
+            if let Some(object) = series {
+                write.key = recording::key(object, write.key.object.as_str())
+                    .map_err(|cause| Problem::Line(line, cause))?;
+            }
+            visit(line, write)
+        };
         match &mut self.reader {
             Reader::Json(ids) => json::read(input, ids.as_ref(), visit),
             Reader::Plain(plain) => plain.read(input, visit),

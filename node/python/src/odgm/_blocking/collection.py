@@ -2,6 +2,7 @@
 
 import builtins
 from collections.abc import Generator, Iterable, Iterator, Mapping
+from datetime import datetime
 
 from .. import aio
 from .._cache import open_cache
@@ -75,6 +76,15 @@ class Collection:
     ) -> dict[str, Written]:
         """Sets many values with few queries. The writes are independent: after an error, any of them may be applied."""
         return run(self._core.put_many(values, ttl=ttl, encoding=encoding))
+
+    def upload(
+        self, name: str, samples: Iterable[tuple[datetime | float, Value]], *, encoding: str | None = None
+    ) -> builtins.list[datetime | float]:
+        """Stores a recording of one key of a series, and returns the times that were too old or too far ahead.
+
+        Each sample is a time, as a `datetime` or in Unix seconds, and a value. It is safe to upload samples again.
+        """
+        return run(self._core.upload(name, samples, encoding=encoding))
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""

@@ -1,0 +1,67 @@
+//! `odgm import --series`: turns rows whose ids are times into the samples of one key.
+
+use std::time::{Duration, SystemTime};
+
+use odgm_shard_client::GridClient;
+use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
+use odgm_shard_server::cluster::capture::{CaptureSpec, CapturedNames};
+
+use super::record::shown;
+use crate::output::Failure;
+
+/// Returns the object that holds the samples of a captured key.
+pub(super) async fn find(
+    client: &GridClient,
+    collection: &CollectionName,
+    key: &str,
+) -> Result<ObjectId, Failure> {
+    let captures: Vec<CaptureSpec> = client.captures(collection).await?;
+    let names = CapturedNames::new(&captures).matching(key).filter(CapturedNames::is_series);
+    let object = names.and_then(|names| ObjectId::parse(&names.stored()?).ok());
+    object.ok_or_else(|| {
+        Failure::Usage(format!("--series: {key} is not one key of a series in collection {collection}"))
+    })
+}
+
+/// Returns the key of the sample with this time.
+pub(super) fn key(object: &ObjectId, time: &str) -> Result<ObjectKey, String> {
+    let ntp64 =
+        since_epoch(time).and_then(|time| u64::try_from((time.as_nanos() << 32) / 1_000_000_000).ok());
+    let ntp64 = ntp64.ok_or_else(|| {
+        format!(
+            "{} is neither a time such as 2026-12-01T08:00:00Z nor Unix seconds up to the year 2105",
+            shown(time)
+        )
+    })?;
+    Ok(ObjectKey { object: object.clone(), entry: Some(series::name(ntp64)) })
+}
+
+fn since_epoch(text: &str) -> Option<Duration> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    match whole.parse::<u64>() {
+        Ok(seconds) if fraction.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Some(Duration::new(seconds, format!("{fraction:0<9.9}").parse().ok()?))
+        }
+        _ => {
+            let time = humantime::parse_rfc3339_weak(text.strip_suffix("+00:00").unwrap_or(text)).ok()?;
+            time.duration_since(SystemTime::UNIX_EPOCH).ok()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_utc_or_unix_seconds() {
+        let object = ObjectId::parse("a").unwrap();
+        for text in ["60.25", "60.2500000009", "1970-01-01T00:01:00.25Z", "1970-01-01 00:01:00.25+00:00"] {
+            assert_eq!(key(&object, text).unwrap().to_string(), "a/0000003c40000000", "{text}");
+        }
+        for text in ["noon", "-1", "1.8e9", "1800000000000", "2026-12-01T08:00:00+02:00"] {
+            assert!(key(&object, text).is_err(), "{text}");
+        }
+    }
+}
