@@ -1,6 +1,6 @@
 //! The metadata that `@meta` reports.
 
-use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use odgm_shard_protocol::object::{ObjectId, Partition, Partitioner};
 use serde::{Deserialize, Serialize};
 
@@ -72,4 +72,15 @@ pub struct Identity {
     /// Whether its replicas lose their objects when they stop.
     #[serde(default)]
     pub volatile: bool,
+    /// Changes with the identity, the role, the captures or the format. Nodes before version 0.4 report none.
+    pub tag: Option<String>,
+    /// Where its data comes from, the nearest first.
+    #[serde(default)]
+    pub ancestors: Vec<Ancestor>,
+    /// The descriptions of its captures.
+    #[serde(default)]
+    pub capture: Vec<serde_json::Value>,
+    /// Whether it is a series that drops its oldest samples at its size limit.
+    #[serde(default)]
+    pub drop_oldest: bool,
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use odgm_shard_protocol::model::{Change, ChangeKind};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition, Value};
+use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, pack};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample, Timestamp};
@@ -66,6 +67,19 @@ impl GridClient {
         self.watch_in(collection, PartitionChunk::Any, pattern)
     }
 
+    /// Like [`GridClient::watch`], but the events have empty values. Nodes before version 0.4 publish none.
+    #[doc(hidden)]
+    pub fn watch_keys(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
+        let events = self
+            .options
+            .keys
+            .matching(Plane::Event, collection, PartitionChunk::Any, pattern)
+            .map_err(invalid)?;
+        let key = KeyExpr::try_from(format!("{events}{KEY_ONLY}"))
+            .map_err(|error| ClientError::Invalid(error.to_string()))?;
+        self.subscribe(key, collection, pattern)
+    }
+
     pub(super) fn watch_in(
         &self,
         collection: &CollectionName,
@@ -74,6 +88,10 @@ impl GridClient {
     ) -> Result<Watch> {
         let key =
             self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)?;
+        self.subscribe(key, collection, pattern)
+    }
+
+    fn subscribe(&self, key: KeyExpr<'static>, collection: &CollectionName, pattern: &str) -> Result<Watch> {
         let (sender, events) = mpsc::channel(QUEUE);
         let lost = Arc::new(AtomicBool::new(false));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
@@ -138,8 +156,16 @@ impl Watch {
             if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
                 return Err(ClientError::Lagged);
             }
-            let Some(sample) = self.events.recv().await else { return Ok(None) };
+            let Some(mut sample) = self.events.recv().await else { return Ok(None) };
             self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
+            if let Some(key) = sample
+                .key
+                .as_str()
+                .strip_suffix(KEY_ONLY)
+                .and_then(|key| KeyExpr::try_from(key.to_owned()).ok())
+            {
+                sample.key = key;
+            }
             let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
             let deleted = sample.payload.is_none();
             let found = Found::read(sample)?;

@@ -1,8 +1,11 @@
 //! The plain types of the state machine: commands, their outcomes, changes, and the selections of reads.
 
 mod aggregate;
+mod ancestor;
 pub mod change;
 mod claim;
+#[doc(hidden)]
+pub mod clock;
 pub mod command;
 mod fields;
 mod filter;
@@ -19,6 +22,7 @@ pub mod settings;
 pub mod usage;
 
 pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
+pub use ancestor::Ancestor;
 pub use change::{Change, ChangeKind, Origin};
 pub use claim::{CLAIM_ENTRY, ClaimEntry, Ending, Failure, MAX_WAITERS, Retries, claim_key};
 pub use command::{

@@ -10,6 +10,8 @@ pub mod bulk;
 mod cause;
 pub mod command;
 pub mod cursor;
+#[doc(hidden)]
+pub mod delta;
 pub mod encode;
 mod encode_read;
 pub mod end;
@@ -23,6 +25,8 @@ pub mod reply;
 pub mod request;
 mod serialized;
 pub mod tally;
+#[doc(hidden)]
+pub mod transfer;
 mod txn;
 mod wildcards;
 

@@ -10,6 +10,7 @@ pub mod counters;
 pub(crate) mod deletion;
 pub mod digest;
 pub(crate) mod doubts;
+mod era;
 pub(crate) mod executor;
 mod expiry;
 pub(crate) mod history;

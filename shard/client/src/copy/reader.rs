@@ -5,7 +5,8 @@
 
 use std::time::Instant;
 
-use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_protocol::protocol::cursor;
 use odgm_shard_protocol::protocol::tally::Tally;
 use odgm_shard_protocol::protocol::{Cause, Code, End, Refusal};
 
@@ -148,6 +149,18 @@ impl Reader {
     fn advance(&mut self, end: &End) {
         (self.is_finished, self.cursor) = (end.next.is_none(), end.next.clone());
         (self.view, self.viewed) = (end.view.clone(), Some((end.incarnation.clone(), end.revision)));
+    }
+
+    /// Continues shortly before a key, with a small page, unless the reader has already passed that point.
+    pub fn skip_to(&mut self, key: &ObjectKey) {
+        // A name sorts after its prefixes.
+        let mut before = key.to_string();
+        before.pop();
+        let Ok(before) = before.trim_end_matches('/').parse::<ObjectKey>() else { return };
+        if self.cursor.as_deref().and_then(cursor::decode).is_none_or(|last| last < before) {
+            self.cursor = Some(cursor::encode(&before));
+            self.pace = Pace::up_to(MAX_KEYS);
+        }
     }
 
     /// Starts again at the first key, in a new view.

@@ -252,6 +252,9 @@ pub enum Upkeep {
     /// Replaces the deadlines of samples that their series keeps for longer by these encoded
     /// [marks](super::series::Mark). Requires that all nodes read `RETAINED_SERIES`.
     KeepSamples(Vec<(ObjectKey, u64)>),
+    /// The collection was restored, recovered or promoted, so all keys so far are inherited. Has no effect if this era
+    /// has already begun. Requires that all nodes read `ERAS`.
+    BeginEra(u64),
 }
 
 /// A command as submitted by a client.

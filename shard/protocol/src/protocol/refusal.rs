@@ -310,7 +310,9 @@ impl From<model::Refusal> for Refusal {
                 Refusal::new(Code::Busy, "the objects of the partition are being ordered for the first claim")
             }
             model::Refusal::Closed | model::Refusal::OutOfOrder => repartitioning(),
-            model::Refusal::RidReused => Refusal::parameter("this rid was used for another command"),
+            model::Refusal::RidReused => {
+                Refusal::parameter("this rid was used for another command").with("rid_reused", true)
+            }
             model::Refusal::Quota(model::Exceeded { share, used, .. }) => {
                 let message =
                     format!("quota exceeded: this partition uses {used}, its share of the quota is {share}");

@@ -1,9 +1,10 @@
 //! Replies and events: samples with their attachment and commit time, and END records.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::session::{ErrorReply, Reply, Sample, Timestamp};
 
 use super::attachment::Attachment;
@@ -11,6 +12,7 @@ pub use super::end::End;
 use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
 use super::refusal::{JSON, Refusal};
 use super::{pack, txn};
+use crate::model::clock::{ClockStep, deadline_after};
 use crate::model::series::{Mark, SampleExpiry, time_of};
 use crate::model::{Change, ChangeKind, Done, Outcome, Record, StepDone, TxnDone};
 use crate::object::{ObjectId, ObjectKey, Value};
@@ -29,6 +31,7 @@ pub struct ReplyEncoder {
     object_numbers: bool,
     /// How far log time is ahead of the wall clock, in milliseconds.
     ahead_ms: Arc<AtomicU64>,
+    steps: Arc<RwLock<Vec<ClockStep>>>,
     series: Option<Arc<dyn SampleExpiry>>,
 }
 
@@ -44,6 +47,7 @@ impl ReplyEncoder {
             clock,
             object_numbers: true,
             ahead_ms: Arc::default(),
+            steps: Arc::default(),
             series: None,
         }
     }
@@ -67,27 +71,34 @@ impl ReplyEncoder {
         self.ahead_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Returns the expiry time to report for a value with this stored deadline.
-    pub fn expires_unix_ms(&self, key: &ObjectKey, stored: u64) -> u64 {
+    /// Sets the steps of log time, which postpone the deadlines from before them.
+    pub fn set_steps(&self, steps: &[ClockStep]) {
+        steps.clone_into(&mut self.steps.write().unpoisoned());
+    }
+
+    /// Returns the expiry time to report for a value with this commit time and stored deadline.
+    pub fn expires_unix_ms(&self, key: &ObjectKey, written: u64, stored: u64) -> u64 {
         match time_of(key).and_then(|_| self.series.as_ref()?.expires_unix_ms(key)) {
             Some(derived) if stored > 0 && derived.abs_diff(stored) < SAME_DEADLINE_MS => stored,
             Some(derived) => derived,
             None if Mark::decode(key, stored).is_some() => 0,
-            None => self.by_wall_clock(stored),
+            None => self.by_wall_clock(written, stored),
         }
     }
 
     fn expiry_of(&self, change: &Change) -> u64 {
         match change.kind {
-            ChangeKind::Put(_) => self.expires_unix_ms(&change.key, change.expires_unix_ms),
-            ChangeKind::Delete => self.by_wall_clock(change.expires_unix_ms),
+            ChangeKind::Put(_) => self.expires_unix_ms(&change.key, change.time, change.expires_unix_ms),
+            ChangeKind::Delete => self.by_wall_clock(change.time, change.expires_unix_ms),
         }
     }
 
-    fn by_wall_clock(&self, expires_unix_ms: u64) -> u64 {
+    fn by_wall_clock(&self, written: u64, expires_unix_ms: u64) -> u64 {
         match expires_unix_ms {
             0 => 0,
-            deadline => deadline.saturating_sub(self.ahead_ms.load(Ordering::Relaxed)).max(1),
+            deadline => deadline_after(&self.steps.read().unpoisoned(), written, deadline)
+                .saturating_sub(self.ahead_ms.load(Ordering::Relaxed))
+                .max(1),
         }
     }
 
@@ -136,7 +147,7 @@ impl ReplyEncoder {
     /// Encodes the reply to a read: the stored value with its encoding.
     pub fn record(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
         let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
-        let numbers = [revision, created_revision, version, self.expires_unix_ms(key, expires_unix_ms)];
+        let numbers = [revision, created_revision, version, self.expires_unix_ms(key, time, expires_unix_ms)];
         Sample {
             payload: Some(value.payload),
             encoding: value.encoding,
@@ -210,8 +221,11 @@ impl ReplyEncoder {
     }
 
     fn done(&self, key: &ObjectKey, done: Done) -> Sample {
-        let expires =
-            if done.expires_unix_ms > 0 { self.expires_unix_ms(key, done.expires_unix_ms) } else { 0 };
+        let expires = if done.expires_unix_ms > 0 {
+            self.expires_unix_ms(key, done.time, done.expires_unix_ms)
+        } else {
+            0
+        };
         let numbers = [done.revision, done.created_revision, done.version, expires];
         let encoding = if done.value.is_some() { "text/plain".to_owned() } else { String::new() };
         Sample {
@@ -232,8 +246,12 @@ impl ReplyEncoder {
         if done.attempt() > 1 {
             payload["attempt"] = done.attempt().into();
         }
-        let numbers =
-            [done.revision, done.created_revision, done.version, self.by_wall_clock(done.expires_unix_ms)];
+        let numbers = [
+            done.revision,
+            done.created_revision,
+            done.version,
+            self.by_wall_clock(done.time, done.expires_unix_ms),
+        ];
         self.partition_reply(payload.to_string().into(), numbers, done.time)
     }
 

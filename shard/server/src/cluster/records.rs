@@ -10,7 +10,7 @@
 //! Every change is one transaction that checks the revisions of the records that it was computed from.
 
 use bytes::Bytes;
-use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use odgm_shard_protocol::object::{
     CollectionName, GroupId, NodeId, ObjectId, ObjectKey, Partitioner, ReplicaId, Value,
 };
@@ -124,6 +124,9 @@ pub struct CollectionRecord {
     /// The last backup. It is only displayed, so an older version may omit it when it writes the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupRecord>,
+    /// Where the data comes from, the nearest first. If an older version omits them, syncs list more conflicts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
 }
 
 /// A complete backup of a collection.
@@ -216,6 +219,17 @@ impl CollectionRecord {
         self.origin.as_ref().unwrap_or(&self.incarnation)
     }
 
+    /// Identifies the time since the last restore, recovery or promotion, if there was one.
+    pub fn era(&self) -> Option<u64> {
+        let promotions = self.standby.unwrap_or_default().promotions;
+        let has_begun = self.spec.replication == Replication::Raft
+            && (self.rewound || promotions > 0)
+            && !self.is_restoring()
+            && self.role() != CollectionRole::Standby;
+        has_begun
+            .then(|| xxhash_rust::xxh3::xxh3_64(&crate::codec::encode(&(self.origin(), &self.ancestors))))
+    }
+
     /// Returns who may write.
     pub fn role(&self) -> CollectionRole {
         self.standby.unwrap_or_default().role
@@ -236,6 +250,13 @@ impl CollectionRecord {
 
     /// Replaces the incarnation, because changes may have been lost and their revisions will be used again.
     pub(super) fn renew(&mut self, incarnation: [u8; 16]) {
+        let before = Ancestor {
+            origin: self.origin().to_owned(),
+            incarnation: self.incarnation.clone(),
+            ..Ancestor::default()
+        };
+        self.ancestors.insert(0, before);
+        self.ancestors.truncate(Ancestor::REMEMBERED);
         self.incarnation = hexadecimal(incarnation);
         (self.rewound, self.origin) = (true, None);
         self.repartition = self.repartition.take().map(|_| RepartitionRecord::default());

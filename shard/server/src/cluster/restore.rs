@@ -12,8 +12,8 @@ use super::records::{self, RestoreRecord};
 use super::{ClusterMap, CollectionRecord, formats, transaction};
 use crate::state::Operation;
 
-/// Closes a collection to clients, and creates it first if it does not exist. It captures nothing until
-/// [`finish`].
+/// Closes a collection to clients, and creates it first if it does not exist. It gets its captures at
+/// [`finish`], except for a series, whose samples are stored differently.
 ///
 /// # Errors
 /// Fails if the collection cannot be created, if a capture is taken, or if a node would not close its shards.
@@ -46,7 +46,10 @@ pub fn begin_defined(
         transaction::create_defined(map, description, incarnation, replicas_per_node)?;
         return transaction::create(
             map,
-            &CollectionDefinition { capture: Vec::new(), ..description.clone() },
+            &CollectionDefinition {
+                capture: description.capture.iter().filter(|it| it.series.is_some()).cloned().collect(),
+                ..description.clone()
+            },
             incarnation,
             replicas_per_node,
             restore,
@@ -65,7 +68,7 @@ pub fn begin_defined(
     Ok(records::replace(
         &name,
         existing.revision,
-        &CollectionRecord { restore, origin, ..existing.record.clone() },
+        &CollectionRecord { restore, origin, ancestors: Vec::new(), ..existing.record.clone() },
     ))
 }
 

@@ -130,6 +130,7 @@ pub(super) fn create(
         origin: None,
         standby: None,
         backup: None,
+        ancestors: Vec::new(),
         storage: *storage,
         partition_by: *partition_by,
     };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::protocol::request::{self, Body};
+use odgm_shard_protocol::protocol::transfer::Transfer;
 use odgm_shard_protocol::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
@@ -17,6 +18,7 @@ use super::intake::{Incoming, QueuedRequest, REQUEST_OVERHEAD_BYTES};
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
 use super::traffic::{Phase, Stopwatch};
+use super::transfer::reply_to;
 use super::write::AdmittedWrite;
 use crate::containment::{contain, planted_panic};
 use crate::runtime::Runtime;
@@ -37,8 +39,14 @@ pub(super) enum Admitted<R: Runtime> {
 
 /// A parsed request.
 enum Parsed {
-    Read { kind: ReadKind, linearizable: bool, timeout: Option<Duration> },
+    Read {
+        kind: ReadKind,
+        linearizable: bool,
+        timeout: Option<Duration>,
+    },
     Command(CommandRequest),
+    /// A part of a delta, with the payload of its reply.
+    Staged(bytes::Bytes),
 }
 
 impl<R: Runtime> RequestHandler<R> {
@@ -145,6 +153,11 @@ impl<R: Runtime> RequestHandler<R> {
         match parsed {
             Err(refused) => self.reject(plane, query, refused),
             Ok(None) => Admitted::Nothing,
+            Ok(Some(Parsed::Staged(held))) => {
+                let reply = reply_to(&query, held);
+                query.respond(Ok(reply));
+                Admitted::Nothing
+            }
             Ok(Some(Parsed::Read { kind, linearizable, timeout })) => {
                 let (arrived, deadline) = self.times(timeout);
                 let streamed_until = arrived + timeout.unwrap_or(self.limits.borrow().list_timeout);
@@ -170,7 +183,8 @@ impl<R: Runtime> RequestHandler<R> {
 
     fn read(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
         let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
-        let request = request::read(keys, plane, shard, query.key.as_str(), &query.parameters)?;
+        let (transfer, parameters) = Transfer::split(&query.parameters)?;
+        let request = request::read(keys, plane, shard, query.key.as_str(), parameters)?;
         let Some(ReadRequest { query: asked, parameters }) = request else { return Ok(None) };
         self.check_role(plane)?;
         if parameters.consistency == Some(Consistency::Linearizable)
@@ -185,7 +199,13 @@ impl<R: Runtime> RequestHandler<R> {
         self.check_incarnation(parameters.incarnation)?;
         let local = plane == Plane::Near || parameters.consistency == Some(Consistency::Local);
         let timeout = parameters.timeout;
-        Ok(Some(Parsed::Read { kind: read_kind(asked, parameters), linearizable: !local, timeout }))
+        let mut kind = read_kind(asked, parameters);
+        match (&mut kind, transfer) {
+            (_, None) => {}
+            (ReadKind::Point(point), Some(transfer)) if !local => point.transfer = Some(Box::new(transfer)),
+            _ => return Err(Transfer::invalid()),
+        }
+        Ok(Some(Parsed::Read { kind, linearizable: !local, timeout }))
     }
 
     fn command(&self, query: &Query) -> Result<Option<Parsed>, Refusal> {
@@ -196,8 +216,11 @@ impl<R: Runtime> RequestHandler<R> {
             encoding: query.encoding.clone(),
             attachment: query.attachment.clone(),
         };
-        let request = request::command(keys, shard, limit, query.key.as_str(), &query.parameters, body)?;
-        let Some(request) = request else { return Ok(None) };
+        let (transfer, parameters) = Transfer::split(&query.parameters)?;
+        // A delta may be a little larger than its value, which is checked when it is expanded.
+        let limit = if transfer.is_some() { u64::MAX } else { limit };
+        let request = request::command(keys, shard, limit, query.key.as_str(), parameters, body)?;
+        let Some(mut request) = request else { return Ok(None) };
         self.check_serving()?;
         if !request.restoring {
             self.check_restored()?;
@@ -208,6 +231,11 @@ impl<R: Runtime> RequestHandler<R> {
         let is_inherited = |wanted: &[u8; 16]| self.limits.borrow().inherited.contains(wanted);
         self.check_incarnation(request.incarnation.filter(|wanted| !is_inherited(wanted)))?;
         self.check_writer(&request.command.operation)?;
+        if let Some(transfer) = transfer
+            && let Some(held) = self.receive_delta(&mut request.command.operation, &transfer, query)?
+        {
+            return Ok(Some(Parsed::Staged(held)));
+        }
         self.check_formats(&request.command)?;
         self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;

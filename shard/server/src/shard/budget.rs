@@ -11,6 +11,7 @@ use odgm_shard_protocol::model::CollectionRole;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::held_deltas::HeldDeltas;
 use super::near::NearQueryables;
 use super::quota::Quota;
 use super::retention::Retention;
@@ -45,6 +46,8 @@ pub struct Limits {
     pub is_restoring: bool,
     /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
     pub is_rewound: bool,
+    /// See [`CollectionRecord::era`](crate::cluster::CollectionRecord::era).
+    pub era: Option<u64>,
     /// Whether the shard writes nothing to disk, and so needs no free space.
     pub is_volatile: bool,
     /// Who may write.
@@ -80,6 +83,7 @@ impl Default for Limits {
             list_timeout: Duration::from_secs(60),
             is_restoring: false,
             is_rewound: false,
+            era: None,
             is_volatile: false,
             role: CollectionRole::Open,
             mode: Mode::Open,
@@ -114,6 +118,7 @@ pub struct Budget {
     traffic: Traffic,
     pub(super) near: Arc<NearQueryables>,
     pub(super) serving: Arc<ServingPartitions>,
+    pub(super) deltas: Mutex<HeldDeltas>,
 }
 
 impl Budget {
@@ -132,7 +137,13 @@ impl Budget {
             traffic: Traffic::default(),
             near: Arc::default(),
             serving: Arc::default(),
+            deltas: Mutex::default(),
         })
+    }
+
+    /// Frees the memory of the transfers that syncs have completed or abandoned.
+    pub fn expire_transfers(&self, uptime: Duration) {
+        self.deltas.lock().unpoisoned().expire(uptime);
     }
 
     /// Returns the record of the requests that used this budget.

@@ -10,11 +10,13 @@ use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use odgm_shard_protocol::object::Value;
+use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 use odgm_shard_protocol::protocol::{Plane, ReplyEncoder};
 use odgm_storage::data::Direction;
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::Session;
 use odgm_transport::session::{self, Congestion, Priority};
+use odgm_transport::{KeyExpr, Session};
 use openraft_rt::Select2;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -192,8 +194,8 @@ impl EventManager {
             stop: stop.clone(),
             epoch: 0,
             next: 0,
-            declared: None,
-            has_subscribers: true,
+            declared: [None, None],
+            has_subscribers: [true; 2],
         };
         let mut batches = Vec::new();
         loop {
@@ -236,18 +238,19 @@ struct Publisher {
     epoch: u64,
     /// The next revision to publish.
     next: u64,
-    /// The publisher declaration, which tracks whether there are subscribers.
-    declared: Option<Box<dyn session::Publisher>>,
+    /// The publisher declarations, which track whether there are subscribers: to whole events, and to their keys.
+    declared: [Option<Box<dyn session::Publisher>>; 2],
     /// Whether there were subscribers when the current changes arrived.
-    has_subscribers: bool,
+    has_subscribers: [bool; 2],
 }
 
 impl Publisher {
     /// Checks whether this shard's events have subscribers; a later subscriber finds earlier changes in the
     /// history. Returns whether [`Publisher::publish_all`] may block on disk or network I/O.
     fn may_wait(&mut self) -> bool {
-        self.has_subscribers = self.declared.as_ref().is_none_or(|declared| declared.has_subscribers());
-        self.has_subscribers
+        self.has_subscribers =
+            self.declared.each_ref().map(|it| it.as_ref().is_none_or(|it| it.has_subscribers()));
+        self.has_subscribers.contains(&true)
             || self.epoch != self.events.epoch.load(Ordering::SeqCst)
             || self.events.behind.load(Ordering::SeqCst)
     }
@@ -256,12 +259,13 @@ impl Publisher {
     fn publish_all(&mut self, changes: Vec<Change>) {
         // Declare only at the first change: the cost of a declaration on every node grows with the number of
         // partitions.
-        if self.declared.is_none() && !changes.is_empty() {
+        if self.declared[0].is_none() && !changes.is_empty() {
             let PublisherParts { encoder, session, .. } = &self.parts;
             let shard = encoder.shard();
             let key = encoder.keys().shard(Plane::Event, &shard.collection, shard.partition);
             // If this fails, publishing reports the error.
-            self.declared = session.publisher(&key, Priority::Events, Congestion::Drop).ok();
+            self.declared = [&key, &key_only(&key)]
+                .map(|key| session.publisher(key, Priority::Events, Congestion::Drop).ok());
         }
         let epoch = self.events.epoch.load(Ordering::SeqCst);
         let mut behind = self.events.behind.swap(false, Ordering::SeqCst);
@@ -302,7 +306,7 @@ impl Publisher {
             self.count_dropped(oldest - self.next);
             self.next = oldest;
         }
-        if !self.has_subscribers && self.events.publishes() {
+        if !self.has_subscribers.contains(&true) && self.events.publishes() {
             self.parts.metrics.events.increment(end.saturating_sub(self.next));
             self.next = self.next.max(end);
         }
@@ -333,7 +337,18 @@ impl Publisher {
     fn publish(&mut self, change: Change) {
         self.next = change.revision + 1;
         let PublisherParts { encoder, session, metrics, .. } = &self.parts;
-        if !self.has_subscribers {
+        if self.has_subscribers[1] {
+            let kind = if change.kind == ChangeKind::Delete {
+                ChangeKind::Delete
+            } else {
+                ChangeKind::Put(Value::default())
+            };
+            let mut event = encoder.event(Change { key: change.key.clone(), kind, ..change });
+            event.key = key_only(&event.key);
+            // A sync finds a missed change by its next poll.
+            let _ = session.publish(event, Priority::Events, Congestion::Drop);
+        }
+        if !self.has_subscribers[0] {
             return metrics.events.increment(1);
         }
         match session.publish(encoder.event(change), Priority::Events, Congestion::Drop) {
@@ -353,4 +368,8 @@ fn weight(change: &Change) -> usize {
         ChangeKind::Delete => 0,
     };
     CHANGE_OVERHEAD_BYTES + names + value
+}
+
+fn key_only(key: &KeyExpr<'static>) -> KeyExpr<'static> {
+    KeyExpr::try_from(format!("{key}{KEY_ONLY}")).expect("a further chunk leaves a key valid")
 }

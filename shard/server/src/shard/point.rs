@@ -8,6 +8,7 @@ use odgm_transport::session::{Query, Sample};
 use super::handler::RequestHandler;
 use super::refusal;
 use super::request::PointRead;
+use super::transfer::reply_to;
 use crate::containment::planted_panic;
 use crate::runtime::Runtime;
 use crate::state::{ObjectView, Record};
@@ -31,18 +32,22 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Serves a single-key read from a view. May block on disk I/O.
     pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
-        let found = match view.get(&point.key) {
-            Ok(Some(record)) => Ok(record),
-            Ok(None) if point.missing_empty => return drop(query),
-            Ok(None) => match view.head(&point.key.object) {
-                Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+        let found = match &point.transfer {
+            Some(transfer) => {
+                self.send_delta(view, &point.key, transfer, &query).map(|payload| reply_to(&query, payload))
+            }
+            None => match view.get(&point.key) {
+                Ok(Some(record)) => Ok(self.record_reply(plane, &point.key, record, point.keys_only)),
+                Ok(None) if point.missing_empty => return drop(query),
+                Ok(None) => match view.head(&point.key.object) {
+                    Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+                    Err(error) => Err(refusal::of(error)),
+                },
                 Err(error) => Err(refusal::of(error)),
             },
-            Err(error) => Err(refusal::of(error)),
         };
         match found {
-            Ok(record) => {
-                let sample = self.record_reply(plane, &point.key, record, point.keys_only);
+            Ok(sample) => {
                 if !query.has_room(sample.size()) {
                     let busy = refusal::busy("too many large replies are waiting for their callers");
                     return self.refuse(plane, query, busy);

@@ -3,6 +3,7 @@
 
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::request::HeldView;
+use odgm_shard_protocol::protocol::transfer::Transfer;
 use odgm_shard_protocol::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
 use odgm_transport::session::Query;
 
@@ -47,6 +48,8 @@ pub(super) struct PointRead {
     pub(super) missing_empty: bool,
     /// Whether to omit the payload.
     pub(super) keys_only: bool,
+    /// Set if the reply is a delta.
+    pub(super) transfer: Option<Box<Transfer>>,
 }
 
 /// A read of many keys.
@@ -95,7 +98,7 @@ pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKin
     let end = end || count_only || indexed || !aggregates.is_empty();
     let (selection, concrete) = match asked {
         DataQuery::Concrete(key) if !end && filter.is_empty() => {
-            return ReadKind::Point(PointRead { key, missing_empty, keys_only });
+            return ReadKind::Point(PointRead { key, missing_empty, keys_only, transfer: None });
         }
         DataQuery::Concrete(key) => (Selection::key(&key), Some(key)),
         DataQuery::Wildcard(selection) => (selection, None),

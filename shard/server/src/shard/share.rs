@@ -2,7 +2,7 @@
 //!
 //! The state machine enforces the share, so that concurrent commands cannot exceed it together. It receives
 //! the share as [`Upkeep::Upgrade`] or its predecessor [`Upkeep::Limit`], before the first command of each term
-//! and before the first command after the limits or the formats change.
+//! and before the first command after the limits or the formats change. The era of the collection follows it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::budget::Limits;
 use crate::Result;
-use crate::cluster::program::{BOUNDED_COMMANDS, MARKED_LOCKS};
+use crate::cluster::program::{BOUNDED_COMMANDS, ERAS, MARKED_LOCKS};
 use crate::replication::{ShardState, ShardStatus};
 use crate::state::{Command, Operation, Upkeep};
 
@@ -29,8 +29,8 @@ pub(super) struct ShareProposer {
     proposed: LastProposal,
 }
 
-/// The last proposed share and its term. Another leader may have proposed a different share since.
-type LastProposal = Arc<Mutex<Option<(u64, Upkeep)>>>;
+/// The term, the share and the era of the last proposal. Another leader may have proposed a different share since.
+type LastProposal = Arc<Mutex<Option<(u64, Upkeep, Option<u64>)>>>;
 
 /// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
@@ -63,6 +63,11 @@ impl ShareProposer {
         self.formats.load(Ordering::Relaxed) >= MARKED_LOCKS
     }
 
+    /// Returns the era of the collection, if all nodes can record it.
+    pub(super) fn era(&self) -> Option<u64> {
+        self.limits.borrow().era.filter(|_| self.formats.load(Ordering::Relaxed) >= ERAS)
+    }
+
     /// Proposes the share unless it was already proposed. Commands proposed after this call are checked
     /// against it.
     pub(super) fn propose(&self) -> Option<BoxFuture<'static, Result<()>>> {
@@ -75,18 +80,24 @@ impl ShareProposer {
         };
         let upkeep =
             if self.upgrades() { Upkeep::Upgrade { share, timed_tokens } } else { Upkeep::Limit(share) };
-        let wanted = Some((self.status.borrow().term, upkeep.clone()));
+        let era = self.era();
+        let wanted = Some((self.status.borrow().term, upkeep.clone(), era));
         // Hold the lock until the command is queued, so that no other command overtakes it.
         let mut proposed = self.proposed.lock().unpoisoned();
         if *proposed == wanted {
             return None;
         }
         *proposed = wanted;
-        let outcome = self.state.write(Command { rid: None, operation: Operation::Upkeep(upkeep) });
+        let write = |upkeep| self.state.write(Command { rid: None, operation: Operation::Upkeep(upkeep) });
+        let outcome = write(upkeep);
+        let begun = era.map(Upkeep::BeginEra).map(write);
         drop(proposed);
         let mut unconfirmed = Unconfirmed(Some(self.proposed.clone()));
         Some(Box::pin(async move {
             outcome.await?;
+            if let Some(begun) = begun {
+                begun.await?;
+            }
             unconfirmed.confirm();
             Ok(())
         }))

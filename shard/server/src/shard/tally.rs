@@ -59,7 +59,8 @@ impl<R: Runtime> RequestHandler<R> {
             }
             let value = Some(record.value).filter(|value| value.encoding != Value::NONE_ENCODING);
             let stored = record.expires_unix_ms;
-            let expiry_ms = if is_restoring { stored } else { self.encoder.expires_unix_ms(&key, stored) };
+            let expiry_ms =
+                if is_restoring { stored } else { self.encoder.expires_unix_ms(&key, record.time, stored) };
             let write = Write { key, value, expiry_ms };
             tally.add(&write);
             last = Some(write.key);

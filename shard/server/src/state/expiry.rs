@@ -5,50 +5,18 @@
 //! [`Horizon`] to hide the key sooner.
 
 use bytes::Bytes;
+pub use odgm_shard_protocol::model::clock::ClockStep;
+use odgm_shard_protocol::model::clock::deadline_after;
 use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::{DataView, Keyspace, WriteBatch, expiry};
-use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Row};
-use crate::ntp::unix_ms;
 use crate::state::Due;
 use crate::{Error, Result};
 
 /// The row of `Index` with the recorded steps, oldest first.
 pub(super) const STEPS_ROW: Bytes = Bytes::from_static(b"ct");
-/// Number of steps that are remembered. Changing it requires a new format.
-const STEPS: usize = 16;
-
-/// A forward jump of log time without elapsed real time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClockStep {
-    /// Log time before the step, NTP64.
-    pub from: u64,
-    /// Log time after the step, NTP64.
-    pub to: u64,
-}
-
-impl ClockStep {
-    pub(crate) fn length_ms(&self) -> u64 {
-        unix_ms(self.to.saturating_sub(self.from))
-    }
-
-    /// Returns whether a deadline was set after this step, given the commit time of its key. Before format 7, an
-    /// increment keeps the deadline of an earlier write.
-    /// A commit time can be slightly ahead of log time, hence the midpoint.
-    pub(crate) fn precedes(&self, written: u64, deadline: u64) -> bool {
-        written > self.from.midpoint(self.to) && deadline > unix_ms(self.to)
-    }
-
-    /// Appends this step unless it is already covered, and forgets the oldest of too many.
-    pub(crate) fn append_to(self, steps: &mut Vec<Self>) {
-        if steps.last().is_none_or(|last| last.to <= self.from) {
-            steps.push(self);
-            steps.drain(..steps.len().saturating_sub(STEPS));
-        }
-    }
-}
 
 pub(super) fn decode_steps(row: Option<Bytes>) -> Result<Vec<ClockStep>> {
     row.map_or_else(|| Ok(Vec::new()), |row| layout::decode_record("clock steps", &row))
@@ -87,8 +55,7 @@ impl Horizon {
 
     /// Converts the deadline of such a key to the current clock.
     pub(crate) fn deadline(&self, written: u64, deadline: u64) -> u64 {
-        let later = self.steps.iter().skip_while(|step| step.precedes(written, deadline));
-        later.map(ClockStep::length_ms).fold(deadline, u64::saturating_add)
+        deadline_after(&self.steps, written, deadline)
     }
 }
 

@@ -76,7 +76,7 @@ impl ObjectView {
     }
 
     /// Returns the recorded steps of the clock, oldest first.
-    pub(crate) fn steps(&self) -> Result<Vec<expiry::ClockStep>> {
+    pub fn steps(&self) -> Result<Vec<expiry::ClockStep>> {
         expiry::read_steps(self.healthy()?)
     }
 

@@ -70,6 +70,7 @@ impl Expiry {
     pub(super) async fn run<R: Runtime>(&mut self) -> Result<()> {
         let time = self.replica.log_time();
         self.encoder.set_ahead(time.ahead_ms);
+        self.encoder.set_steps(&time.steps);
         let now = time.unix_ms;
         let last_step = time.steps.last().copied();
         if let Some(noted) = self.earliest.take_due(now) {

@@ -36,6 +36,7 @@ impl Executor<'_, '_> {
                 ClockStep { from, to }.append_to(&mut steps);
                 self.overlay.set_index_row(STEPS_ROW, Some(layout::encode_record(&steps)));
             }
+            Upkeep::BeginEra(era) => crate::state::era::begin(self.overlay, era, self.counters.commit_time)?,
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
                 if !self.settings.is_settled() {
