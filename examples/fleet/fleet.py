@@ -39,12 +39,12 @@ def robot_node(directory: Path, name: str, site: str) -> Iterator[odgm.Collectio
     with contextlib.ExitStack() as stack:
         client, cluster, http = (stack.enter_context(free_address()) for _ in range(3))
         config = {
-            "node": {"data_dir": str(directory / name)},
+            "node": {"name": name, "data_dir": str(directory / name)},
             "zenoh": {"listen": [f"tcp/{client}"]},
             "cluster": {"listen": [f"tcp/{cluster}"]},
             "http": {"listen": http},
             "collections": [{"name": "fleet-robots", "partitions": 1}],
-            "sync": [{"collection": "fleet-robots", "objects": name, "connect": [site]}],
+            "sync": [{"collection": "fleet-robots", "objects": f"{name}:", "connect": [site]}],
         }
         (file := directory / f"{name}.yaml").write_text(json.dumps(config))
         environment = os.environ | {"RUST_LOG": "error"}
@@ -59,7 +59,7 @@ def robot_node(directory: Path, name: str, site: str) -> Iterator[odgm.Collectio
 
 def wait_for(robots: odgm.Collection, name: str, **fields: object) -> dict[str, Any]:
     """Returns the state of a robot as soon as it has these fields."""
-    with robots.watch(name, initial=True) as watch:
+    with robots.watch(f"{name}:state", initial=True) as watch:
         return next(state for event in watch if fields.items() <= (state := dict(event.json())).items())
 
 
@@ -68,14 +68,14 @@ def deliver(directory: Path, name: str) -> None:
         delivered = wait_for(own, name)["delivered"]
         for order in site.collection("fleet-orders").claims(worker=name, wait=0.5):
             with order:  # If the robot fails here, another one gets the order.
-                own.merge(name, {"status": "busy", "order": order.key})
+                own.merge(f"{name}:state", {"status": "busy", "order": order.key})
                 with site.lock("fleet-locks/dock", holder=name) as dock:
                     print(f"{name} loads {order.key} at the dock, with token {dock.token}")
                     time.sleep(0.05)
                 delivered += order.json()["pallets"]
         # An ordinary zenoh put, as existing firmware sends it. The series `fleet-telemetry` records it.
         site.session.put(f"depot/{name}/battery", str(100 - delivered))
-        own.merge(name, {"status": "idle", "order": None, "delivered": delivered})
+        own.merge(f"{name}:state", {"status": "idle", "order": None, "delivered": delivered})
         wait_for(site.collection("fleet-robots"), name, status="idle")
 
 
@@ -87,7 +87,7 @@ def dispatch(site: odgm.Grid, directory: Path) -> None:
     cache = robots.cache()
 
     for name in ROBOTS:
-        robots.put(name, {"model": "forklift", "status": "starting", "delivered": 0})
+        robots.put(f"{name}:state", {"model": "forklift", "status": "starting", "delivered": 0})
     for number in range(1, 7):
         orders.put(f"order-{number}", {"pallets": number})
     with ThreadPoolExecutor(len(ROBOTS)) as pool:
@@ -96,14 +96,14 @@ def dispatch(site: odgm.Grid, directory: Path) -> None:
     print("orders left:", orders.count())
     print("pallets delivered by idle robots:", robots.sum("/delivered", where=[("/status", "==", "idle")]))
     cache.sync()
-    print("robots in the cache:", ", ".join(sorted(cache)))
+    print("robots in the cache:", ", ".join(sorted(key.removesuffix(":state") for key in cache)))
     replies = site.session.get("depot/*/battery")
     print("captured:", ", ".join(sorted(str(reply.ok.key_expr) for reply in replies if reply.ok)))
 
     # r3 starts where it cannot reach the site, and both sides change its state.
     with free_address() as unreachable, robot_node(directory, "r3", unreachable) as own:
-        own.merge("r3", {"status": "charging"})
-        robots.merge("r3", {"zone": "north"})
+        own.merge("r3:state", {"status": "charging"})
+        robots.merge("r3:state", {"zone": "north"})
     with robot_node(directory, "r3", SITE) as own:
         print("r3 is back, and its zone is", wait_for(own, "r3", zone="north")["zone"])
         print("the site sees that r3 is", wait_for(robots, "r3", status="charging", zone="north")["status"])

@@ -60,7 +60,7 @@ function mirrors({ mirrors, unlisted_mirrors }) {
     "Mirrors and syncs",
     ["Objects", "Kind", "Other side", "Status", "#Lag at most", "#Changes behind"],
     mirrors.toSorted((a, b) => label(a).localeCompare(label(b))).map(cells),
-    "No mirror writes to this cluster, and no sync runs on it.",
+    "No mirror writes to this cluster, and no sync or mirror runs on it.",
     unlisted_mirrors > 0 && note(`${count(unlisted_mirrors)} more have less lag.`),
     mirrors.some(({ peer }) => peer === null) && hiddenNote(),
   );

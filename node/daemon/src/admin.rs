@@ -13,6 +13,7 @@ pub(crate) mod idempotent_request;
 pub(crate) mod losses;
 pub(crate) mod meta;
 pub(crate) mod nodes;
+mod promotion;
 pub(crate) mod replica_survey;
 pub(crate) mod zones;
 

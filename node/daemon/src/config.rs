@@ -31,10 +31,12 @@ mod http;
 mod layer;
 mod layers;
 mod memory;
+mod mirror;
 mod ports;
 mod provenance;
 mod released;
 mod reload;
+pub(crate) mod remote;
 pub(crate) mod secret;
 mod slips;
 mod storage;
@@ -49,6 +51,7 @@ pub(crate) use http::SPARE_CONNECTIONS;
 pub use http::{HttpLimits, HttpSection};
 pub use layers::{LoadedConfiguration, SetError, Setting};
 pub use memory::MemoryLimit;
+pub use mirror::MirrorOptions;
 pub use odgm_shard_protocol::object::Partitioner;
 pub use odgm_shard_protocol::quantity::{Period, PeriodRange, Size};
 pub use odgm_shard_server::cluster::description::Storage;
@@ -60,7 +63,7 @@ pub use storage::{
     DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, Salvage, SnapshotOptions,
     StorageOptions,
 };
-pub use sync::{SYNC_STATE, SyncOptions, SyncSide, id_prefix};
+pub use sync::{SYNC_STATE, SyncDirection, SyncOptions, SyncSide, id_prefix};
 
 /// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
 /// the budgets down to fit less.
@@ -91,6 +94,8 @@ pub struct Configuration {
     pub collections: Vec<CollectionSpec>,
     /// Objects that the node keeps equal with another cluster, as `odgm sync` does.
     pub sync: Vec<SyncOptions>,
+    /// Collections that the node copies to another cluster, as `odgm mirror` does.
+    pub mirror: Vec<MirrorOptions>,
     /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
     pub captures: BTreeMap<String, Vec<CaptureSpec>>,
     /// The `storage` of those collections by name, unless it is the default.
@@ -117,6 +122,7 @@ impl Default for Configuration {
             limits: LimitOptions::default(),
             collections: vec![default_collection()],
             sync: Vec::new(),
+            mirror: Vec::new(),
             captures: BTreeMap::new(),
             collection_storage: BTreeMap::new(),
             partition_by: BTreeMap::new(),
@@ -145,6 +151,26 @@ impl Configuration {
     pub(crate) fn descriptions(&self) -> Vec<CollectionDefinition> {
         self.collections.iter().map(|spec| self.description(spec)).collect()
     }
+
+    /// Returns the invalid keys of the syncs and the mirrors, with their problems.
+    pub(crate) fn problems_of_copies(&self) -> Vec<(String, String)> {
+        let syncs = self
+            .sync
+            .iter()
+            .enumerate()
+            .map(|(n, sync)| ("sync", n, sync.problems(&self.sync[..n], &self.collections)));
+        let mirrors = self
+            .mirror
+            .iter()
+            .enumerate()
+            .map(|(n, mirror)| ("mirror", n, mirror.problems(&self.mirror[..n])));
+        let named = syncs.chain(mirrors).flat_map(|(section, n, problems)| {
+            problems
+                .into_iter()
+                .filter_map(move |(key, problem)| Some((format!("{section}.{n}.{key}"), problem?)))
+        });
+        named.collect()
+    }
 }
 
 /// A [`Configuration`] as it is written, with the captures inside their collections.
@@ -163,6 +189,8 @@ struct Written {
     collections: Vec<CollectionDefinition>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sync: Vec<SyncOptions>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    mirror: Vec<MirrorOptions>,
 }
 
 impl Default for Written {
@@ -185,6 +213,7 @@ impl From<Configuration> for Written {
             limits,
             collections: _,
             sync,
+            mirror,
             captures: _,
             collection_storage: _,
             partition_by: _,
@@ -192,13 +221,13 @@ impl From<Configuration> for Written {
             memory_bytes,
         } = config;
         let storage = StorageSection::of(storage, salvage, memory_bytes);
-        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync }
+        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync, mirror }
     }
 }
 
 impl From<Written> for Configuration {
     fn from(written: Written) -> Self {
-        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync } =
+        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync, mirror } =
             written;
         let (storage, salvage, memory_bytes) = storage.into_parts();
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
@@ -219,6 +248,7 @@ impl From<Written> for Configuration {
             limits,
             collections,
             sync,
+            mirror,
             captures,
             collection_storage,
             partition_by,

@@ -8,6 +8,7 @@
 
 mod handler;
 mod probe;
+mod synced;
 mod syncs;
 
 use std::sync::Arc;
@@ -402,6 +403,7 @@ async fn join_cluster(
     tasks.spawn(admin::serve(context.admin.clone()));
     let reports = fleet::serve(context.admin.fleet.clone(), context.clients.clone());
     tasks.spawn(member.stop.clone().run_until_cancelled_owned(reports));
+    tasks.spawn(member.stop.clone().run_until_cancelled_owned(synced::serve(context.clone())));
     tasks.spawn(auto_join::follow(context.admin.clone()));
     tasks.spawn(member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())));
     tasks.spawn(meta::serve(member.clone(), host.volume.clone(), host.client.clone()));

@@ -8,8 +8,11 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::Code;
 use tokio_util::sync::CancellationToken;
 
+use crate::board;
+use crate::presence::{self, Presence};
 use crate::problem::{At, Error, Problem, Retry, Side};
 use crate::status::Status;
+use crate::subset::Subset;
 
 /// The shortest and the longest time between the starts of two attempts.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
@@ -33,6 +36,8 @@ pub struct Driver {
     pub interval: Duration,
     /// How long the lock outlives a process that is killed.
     pub lock_ttl: Duration,
+    /// Its standing with the local nodes.
+    pub presence: Presence,
 }
 
 impl Driver {
@@ -73,32 +78,92 @@ impl Driver {
     ) -> Result<Option<Lock>, Problem> {
         let (name, locks) = (format!("{record}.lock"), client.collection(collection.as_str()).at(side)?);
         let holder = locks.get(&name).await.at(side)?;
-        let holder = holder.map(|found| format!(" ({})", String::from_utf8_lossy(&found.value)));
-        let held = format!(
-            "another {}{} holds the lock {collection}/{name}",
-            side.command(),
-            holder.as_deref().unwrap_or_default()
-        );
-        let locked = side.problem(if self.once { Retry::Never } else { Retry::Always }, &held);
+        let holder = holder.map(|found| String::from_utf8_lossy(&found.value).into_owned());
+        let locked = self.locked(side, holder.as_deref(), &format!("{collection}/{name}"));
         if holder.is_some() {
             self.status.wait_because(locked.error.to_string());
         }
-        let pending = locks.lock(&name, self.lock_ttl).holder(format!("{}:{}", host(), std::process::id()));
-        // The wait outlasts a holder that died and a waiter that died.
-        match pending.wait(self.lock_ttl * 2 + EXPIRY_DELAY).unless(self.stop.cancelled()).await {
+        let pending = locks.lock(&name, self.lock_ttl).holder(presence::holder());
+        match pending.wait(self.lock_wait()).unless(self.stop.cancelled()).await {
             Err(error) if error.code() == Some(Code::Locked) => Err(locked),
             granted => granted.at(side),
         }
+    }
+
+    /// Like [`Driver::lock`] for a sync, which also waits for one that is idle and has released the lock.
+    pub(crate) async fn become_active(
+        &self,
+        local: &GridClient,
+        records: &CollectionName,
+        subset: &Subset,
+    ) -> Result<Option<Lock>, Problem> {
+        let here = (local, Side::Local);
+        let began = Instant::now();
+        while !self.stop.is_cancelled() {
+            if let Some(rival) = self.post(here, subset).await {
+                let locked =
+                    self.locked(Side::Local, Some(&rival), &format!("{records}/{}.lock", subset.id()));
+                if began.elapsed() > self.lock_wait() {
+                    return Err(locked);
+                }
+                self.status.wait_because(locked.error.to_string());
+                tokio::time::sleep(RETRY_DELAYS.0).await;
+            } else if let Some(lock) = self.lock(here, records, &subset.id()).await? {
+                if self.post(here, subset).await.is_none() {
+                    self.presence.set_active(true);
+                    self.post(here, subset).await;
+                    return Ok(Some(lock));
+                }
+                release(lock).await;
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) async fn become_passive(&self, local: &GridClient, subset: &Subset) {
+        self.presence.set_active(false);
+        if self.presence.is_heard() {
+            let ttl = if self.once || self.stop.is_cancelled() { Duration::ZERO } else { self.notice_ttl() };
+            self.presence.post((local, Side::Local), subset, &self.status, ttl).await;
+        }
+    }
+
+    /// Posts notices until the driver is stopped. Never returns.
+    pub(crate) async fn attend(&self, local: (&GridClient, Side), subset: &Subset) {
+        while !self.stop.is_cancelled() {
+            self.post(local, subset).await;
+            tokio::time::sleep(board::INTERVAL / 10).await;
+            tokio::select! {
+                () = odgm_transport::uptime::pause(board::INTERVAL) => {}
+                () = self.status.has_advanced.notified() => {}
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn post(&self, local: (&GridClient, Side), subset: &Subset) -> Option<String> {
+        self.presence.post(local, subset, &self.status, self.notice_ttl()).await
+    }
+
+    fn notice_ttl(&self) -> Duration {
+        self.lock_ttl.max(board::INTERVAL * 2)
+    }
+
+    /// The wait outlasts a holder that died and a waiter that died.
+    fn lock_wait(&self) -> Duration {
+        self.lock_ttl * 2 + EXPIRY_DELAY
+    }
+
+    fn locked(&self, side: Side, holder: Option<&str>, lock: &str) -> Problem {
+        let holder = holder.map(|holder| format!(" ({holder})")).unwrap_or_default();
+        let message = format!("another {}{holder} holds the lock {lock}", side.command());
+        side.problem(if self.once { Retry::Never } else { Retry::Always }, &message)
     }
 }
 
 /// Releases the lock if its cluster replies soon. Otherwise the lock expires.
 pub(crate) async fn release(lock: Lock) {
     let _ = tokio::time::timeout(Duration::from_secs(1), lock.release()).await;
-}
-
-pub(crate) fn host() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
 /// Runs `work` if both sessions could be opened, and closes them.

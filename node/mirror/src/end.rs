@@ -7,19 +7,18 @@ use odgm_shard_client::copy::{CopyOptions, Feed, Fence, Loader, Reader, Takeover
 use odgm_shard_client::{
     ClientError, Consistency, GridClient, Identity, Lister, Lock, Page, Place, Selected,
 };
-use odgm_shard_protocol::model::series;
-use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_server::cluster::capture::CapturedNames;
-use odgm_shard_server::cluster::program::MARKED_LOCKS;
-use odgm_shard_server::ntp::unix_ms;
+use odgm_shard_server::cluster::program::{MARKED_LOCKS, ONE_JOURNAL};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Declaration;
 
 use crate::problem::{At, Problem, Retry, Side};
 use crate::subset::Subset;
+use crate::terms::Terms;
 
 /// How long a copy waits for an unavailable partition before the problem is reported.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -33,26 +32,14 @@ pub(crate) struct End {
     pub(crate) name: CollectionName,
     pub(crate) identity: Identity,
     pub(crate) subset: Subset,
-    /// In a source whose deletes the target does not follow: the captures of the target.
-    pub(crate) kept: Option<Kept>,
+    /// In the source of a mirror, those of its target. In a sync, those of this side.
+    pub(crate) terms: Terms,
     /// The lock under which the target is written, if its cluster supports that.
     pub(crate) fence: Option<Fence>,
-    /// When the last successful check of the identity began. Held during a check.
-    checked: tokio::sync::Mutex<Instant>,
+    /// When the last successful check of the identity began, and the tag that it returned. Held during a check.
+    checked: tokio::sync::Mutex<(Instant, Option<String>)>,
     /// The lineage that the check returned.
     lineage: Mutex<Option<String>>,
-}
-
-/// The deadlines under `--keep-deleted`.
-#[derive(Debug, Clone)]
-pub(crate) struct Kept(CapturedNames);
-
-impl Kept {
-    /// A key has no deadline, unless it is a sample of one of the target's series.
-    pub(crate) fn deadline(&self, key: &ObjectKey) -> u64 {
-        let of_sample = |time| Some(unix_ms(time) + millis(self.0.retention(key)?));
-        series::time_of(key).and_then(of_sample).unwrap_or(0)
-    }
 }
 
 impl End {
@@ -62,8 +49,9 @@ impl End {
         name: &CollectionName,
         subset: &Subset,
     ) -> Result<Self, Problem> {
-        let checked = Instant::now().into();
+        let began = Instant::now();
         let identity = client.identity(name, None).await.at(side)?;
+        let checked = (began, identity.tag.clone()).into();
         let lineage = identity.lineage.clone().into();
         Ok(End {
             side,
@@ -71,17 +59,38 @@ impl End {
             name: name.clone(),
             identity,
             subset: subset.clone(),
-            kept: None,
+            terms: Terms::default(),
             fence: None,
             checked,
             lineage,
         })
     }
 
-    pub(crate) async fn keep_deleted_in(&mut self, target: &End) -> Result<(), Problem> {
-        self.kept =
-            Some(Kept(CapturedNames::new(&target.client.captures(&target.name).await.at(target.side)?)));
-        Ok(())
+    /// Returns the terms of a mirror into this collection.
+    pub(crate) async fn terms_as_target(&self, keeps_deleted: bool) -> Result<Terms, Problem> {
+        let captures = match self.identity.capture.is_empty() {
+            true => CapturedNames::default(),
+            false => CapturedNames::new(&self.client.captures(&self.name).await.at(self.side)?),
+        };
+        Ok(Terms { keeps_deleted, keeps_extra: keeps_deleted, captures, is_upgraded: self.is_upgraded() })
+    }
+
+    /// Returns whether all nodes run version 0.4 or later, for good.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.identity.formats >= ONE_JOURNAL
+    }
+
+    /// Describes a prefix that matches nothing, with an id that does exist if the login may read one.
+    pub(crate) async fn explain_no_match(&self) -> String {
+        let message =
+            format!("no object of collection {} begins with {:?} yet", self.name, self.subset.prefix);
+        for partition in (0..self.partitions()).map(Partition) {
+            let Ok(Some(page)) = self.list("*".to_owned(), partition, 1).next_page().await else { break };
+            if let Some(listed) = page.objects.first() {
+                return format!("{message}; it has ids such as {:?}", listed.key.object.as_str());
+            }
+        }
+        message
     }
 
     pub(crate) fn partitions(&self) -> u32 {
@@ -107,11 +116,20 @@ impl End {
     pub(crate) async fn check_identity(&self) -> Result<(), Problem> {
         let called = Instant::now();
         let mut checked = self.checked.lock().await;
-        if *checked > called {
+        if checked.0 > called {
             return Ok(());
         }
         let (began, known) = (Instant::now(), &self.identity);
-        let now = self.client.identity(&self.name, self.lineage().as_deref()).await.at(self.side)?;
+        let lineage = self.lineage();
+        if let Some(tag) = &checked.1
+            && let Some(lineage) =
+                self.client.confirm_identity(&self.name, lineage.as_deref(), tag).await.at(self.side)?
+        {
+            checked.0 = began;
+            *self.lineage.lock().unpoisoned() = lineage;
+            return Ok(());
+        }
+        let now = self.client.identity(&self.name, lineage.as_deref()).await.at(self.side)?;
         let change = if now.diverged {
             "is on another copy of its disk"
         } else if now.meta.incarnation != known.meta.incarnation {
@@ -120,10 +138,16 @@ impl End {
             "has a new origin"
         } else if self.side == Side::Target && now.promotions != known.promotions {
             "was promoted"
-        } else if self.side == Side::Target && now.formats > known.formats {
+        } else if self.side != Side::Source && now.tag.is_some() && now.ancestors != known.ancestors {
+            "was restored or promoted"
+        } else if self.side == Side::Site && now.role == CollectionRole::Standby && now.role != known.role {
+            "has become a standby"
+        } else if now.origin.is_some() && now.capture != known.capture {
+            "has new captures"
+        } else if self.side != Side::Source && now.formats > known.formats {
             "is in a cluster that was upgraded"
         } else {
-            *checked = began;
+            *checked = (began, now.tag);
             *self.lineage.lock().unpoisoned() = now.lineage;
             return Ok(());
         };
@@ -176,9 +200,13 @@ impl End {
 
     /// Lists the keys of a partition without their values.
     pub(crate) fn keys(&self, partition: Partition, page: usize) -> Lister<'static> {
+        self.list(self.subset.pattern(), partition, page)
+    }
+
+    fn list(&self, pattern: String, partition: Partition, page: usize) -> Lister<'static> {
         self.client.list(Selected {
             collection: self.name.clone(),
-            pattern: self.subset.pattern(),
+            pattern,
             partition: Some(partition),
             values: false,
             consistency: Consistency::Strongest,

@@ -7,12 +7,16 @@
 pub mod mirror;
 pub mod sync;
 
+pub mod board;
 mod creation;
 pub mod driver;
 mod end;
+mod fleet;
+pub mod presence;
 pub mod problem;
 pub mod status;
 pub mod stored;
 mod subset;
+mod terms;
 
 pub use self::subset::id_prefix;

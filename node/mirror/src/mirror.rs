@@ -10,8 +10,10 @@ mod pools;
 mod prepare;
 mod record;
 mod repair;
+mod standby;
 
 pub use self::attempt::attempt;
 pub use self::check::{Compared, Named, compare};
 pub use self::options::Options;
 pub use self::prepare::Plan;
+pub use self::record::ancestors_of_standby;

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use odgm_shard_client::Place;
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::Partition;
+use odgm_shard_protocol::protocol::fleet::Report;
 use odgm_storage::unpoisoned::Unpoisoned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -40,8 +41,8 @@ impl Position {
 pub(crate) struct Progress {
     /// `None` until the partition is copied.
     pub(crate) position: Option<Position>,
-    /// The target has every change from before this time.
-    pub(crate) synced_unix_ms: Option<u64>,
+    /// The target has every change from before this [`steady_ms`].
+    pub(crate) synced_ms: Option<u64>,
     /// The number of changes after the position, as last seen.
     pub(crate) behind: u64,
     /// The number of keys that its copy has examined, and is expected to examine.
@@ -58,6 +59,18 @@ pub enum State {
     Copying,
     Following,
     Waiting,
+}
+
+impl State {
+    /// Returns the name in the JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Connecting => "connecting",
+            State::Copying => "copying",
+            State::Following => "following",
+            State::Waiting => "waiting",
+        }
+    }
 }
 
 /// The status of the whole mirror at one moment.
@@ -86,6 +99,11 @@ pub struct Status {
     inner: Mutex<Inner>,
     /// Notified by every write to the target.
     pub(crate) written: Notify,
+    /// Asks for a check for missed changes now.
+    pub(crate) check_wanted: Notify,
+    /// Notified when the local nodes, and when the other cluster, should learn of the status.
+    pub(crate) has_advanced: Notify,
+    pub(crate) report_due: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -94,18 +112,21 @@ struct Inner {
     partitions: Vec<Progress>,
     problem: Option<String>,
     puts: u64,
+    dropped: u64,
     deletes: u64,
     compared: u64,
     conflicts: Option<u64>,
     notes: Vec<String>,
+    /// The fields that only a sync reports.
+    report: Report,
 }
 
 impl Status {
     /// Records that an attempt starts mirroring from these positions.
-    pub(crate) fn start(&self, positions: &[Option<Position>], synced_unix_ms: Option<u64>) {
+    pub(crate) fn start(&self, positions: &[Option<Position>], synced_ms: Option<u64>) {
         let progress = |position: &Option<Position>| Progress {
             position: position.clone(),
-            synced_unix_ms,
+            synced_ms,
             ..Progress::default()
         };
         let mut inner = self.lock();
@@ -119,6 +140,19 @@ impl Status {
     /// Records why nothing is mirrored until the next attempt starts.
     pub fn wait_because(&self, problem: String) {
         self.lock().problem = Some(problem);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.lock().problem = None;
+    }
+
+    pub(crate) fn with_report<T>(&self, access: impl FnOnce(&mut Report) -> T) -> T {
+        access(&mut self.lock().report)
+    }
+
+    /// Returns a time before which all changes are passed on.
+    pub(crate) fn synced_ms(&self) -> Option<u64> {
+        self.lock().partitions.iter().map(|progress| progress.synced_ms).min().flatten()
     }
 
     /// Reads or changes the progress in one of the partitions given to [`Status::start`].
@@ -139,6 +173,21 @@ impl Status {
         inner.puts += (writes.len() - deletes) as u64;
         inner.deletes += deletes as u64;
         self.written.notify_one();
+    }
+
+    /// Records that the series of the target has dropped samples that were counted as puts.
+    pub(crate) fn count_dropped(&self, samples: u64) {
+        let mut inner = self.lock();
+        inner.puts = inner.puts.saturating_sub(samples);
+        let before = inner.dropped;
+        inner.dropped += samples;
+        let total = inner.dropped;
+        drop(inner);
+        if total.checked_ilog10() > before.checked_ilog10() {
+            self.note(format!(
+                "the target drops samples whose times are too old or ahead of its clock ({total} so far)"
+            ));
+        }
     }
 
     pub(crate) fn count_conflicts(&self, count: u64) {
@@ -171,6 +220,7 @@ impl Status {
 
     /// Returns the current status.
     pub fn summary(&self) -> Summary {
+        let synced = self.synced_ms();
         let inner = self.lock();
         let partitions = || inner.partitions.iter();
         let problem = inner.problem.iter().chain(partitions().flat_map(|progress| &progress.problem)).next();
@@ -180,10 +230,9 @@ impl Status {
             None if partitions().any(|progress| progress.position.is_none()) => State::Copying,
             None => State::Following,
         };
-        let synced = partitions().map(|progress| progress.synced_unix_ms).min().flatten();
         Summary {
             state,
-            lag_ms: synced.map(|synced| now_unix_ms().saturating_sub(synced)),
+            lag_ms: synced.map(|synced| steady_ms().saturating_sub(synced)),
             changes_behind: partitions().map(|progress| progress.behind).sum(),
             copied: partitions().map(|progress| progress.copied).sum(),
             to_copy: partitions().map(|progress| progress.to_copy.max(progress.copied)).sum(),
@@ -202,4 +251,14 @@ impl Status {
 
 pub(crate) fn now_unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
+
+/// Reads a clock that cannot be set. Its origin is so early that any age can be subtracted.
+pub(crate) fn steady_ms() -> u64 {
+    (1 << 50) + odgm_transport::uptime::now().as_millis() as u64
+}
+
+/// Converts a time to [`steady_ms`]. One in the future shows that the clocks disagree, and says nothing about the lag.
+pub(crate) fn steady_ms_at(unix_ms: u64) -> Option<u64> {
+    steady_ms().checked_sub(now_unix_ms().checked_sub(unix_ms)?)
 }

@@ -1,8 +1,10 @@
 //! The objects that a mirror or a sync covers: a whole collection, or the ids with a prefix.
 
-use odgm_shard_client::{ClientError, Consistency, GridClient};
+use odgm_shard_client::{ClientError, Consistency, Found, GridClient};
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
+use odgm_transport::KeyExpr;
 
 use crate::problem::{At, Problem, Retry, Side};
 
@@ -57,16 +59,41 @@ impl Subset {
         (self.id() + suffix).parse().expect("a prefix leaves space for a collection and a suffix")
     }
 
+    /// Returns `ROOT/{plane}/{collection}[/{prefix}]{suffix}`.
+    pub(crate) fn key_under(
+        &self,
+        client: &GridClient,
+        plane: &str,
+        suffix: &str,
+    ) -> Option<KeyExpr<'static>> {
+        let Subset { collection, prefix } = self;
+        let slash = if self.is_whole() { "" } else { "/" };
+        KeyExpr::try_from(format!(
+            "{}/{plane}/{collection}{slash}{prefix}{suffix}",
+            client.options().keys.root()
+        ))
+        .ok()
+    }
+
     /// Fails if the record of an overlapping subset exists. A role for a prefix can read the records of the longer
-    /// ones, so at least the subset that contains the other fails.
+    /// ones, so at least the subset that contains the other fails. A failover ends the mirrors from before it.
     pub(crate) async fn check_overlap(
         &self,
         (client, side): (&GridClient, Side),
         records: &CollectionName,
+        role: CollectionRole,
     ) -> Result<(), Problem> {
+        if role == CollectionRole::Standby {
+            return Ok(());
+        }
+        let has_ended = |found: &Found| {
+            let record = serde_json::from_slice::<serde_json::Value>(&found.value).unwrap_or_default();
+            role == CollectionRole::Promoted && record["is_client"] != true
+        };
         let shorter = self.prefix.char_indices().map(async |(length, _)| {
             let key = Subset::new(&self.collection, Some(&self.prefix[..length])).key("");
-            visible(client.find(records, &key, Consistency::Strongest).await.map(|found| found.map(|_| key)))
+            let found = visible(client.find(records, &key, Consistency::Strongest).await);
+            found.map(|found| found.filter(|found| length > 0 || !has_ended(found)).map(|_| key))
         });
         let shorter = futures_util::future::try_join_all(shorter).await.at(side)?;
         let mut others = Vec::from_iter(shorter.into_iter().flatten());

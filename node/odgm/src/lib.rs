@@ -65,7 +65,8 @@
 
 pub use odgm_shard_client::{
     Acknowledged, Cache, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient,
-    Listed, Lister, Lock, Number, Operator, Page, Result, Resumed, Seen, Totals, Watch,
+    Listed, Lister, Lock, Number, Operator, Page, Result, Resumed, RunningSync, Seen, SyncStatus, Totals,
+    Watch,
 };
 pub use odgm_shard_protocol::object;
 pub use odgm_shard_protocol::protocol::Code;
@@ -80,7 +81,9 @@ pub use odgm_shard_client as client;
 #[cfg(feature = "embedded")]
 pub mod node {
     pub use odgm_node_daemon::builder::NodeBuilder;
-    pub use odgm_node_daemon::config::{Configuration, NodeConfig, Storage, SyncOptions, SyncSide, Upgrade};
+    pub use odgm_node_daemon::config::{
+        Configuration, MirrorOptions, NodeConfig, Storage, SyncDirection, SyncOptions, SyncSide, Upgrade,
+    };
     pub use odgm_node_daemon::node::Node;
     pub use odgm_node_daemon::process::crash::end_on_panic;
     pub use odgm_shard_server::cluster::{CollectionSpec, Replication};

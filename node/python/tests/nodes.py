@@ -75,6 +75,7 @@ class Node:
     def __init__(self, directory: Path, name: str = "odgm-0") -> None:
         self.name, self.directory = name, directory / name
         self.program = PROGRAM
+        self.environment: dict[str, str] = {}
         self.port, self._http = free_port(), free_port()
         self.endpoint, self.peer = (
             f"tcp/127.0.0.1:{self.port}",
@@ -94,7 +95,7 @@ class Node:
         with open(self.directory / "log", "wb") as log:
             command = [str(self.program), "start", "--config", "odgm.yaml"]
             self._process = subprocess.Popen(
-                command, cwd=self.directory, stdout=log, stderr=log
+                command, cwd=self.directory, stdout=log, stderr=log, env=os.environ | self.environment
             )
         return self
 
@@ -225,6 +226,11 @@ class Proxy:
             yield
         finally:
             self._flows.set()
+
+    def lead_to(self, node: Listener) -> None:
+        """Forwards to another node from now on, as when a name in DNS is moved."""
+        self._port = node.port
+        self._disconnect()
 
     def close(self) -> None:
         self._is_cut = True

@@ -4,6 +4,7 @@ mod attempts;
 mod conflicts;
 mod report;
 pub(super) mod sync;
+mod synced;
 
 use std::time::Instant;
 

@@ -94,7 +94,7 @@ async fn restore(
         fill::load(client, backup, &targets).await?;
         let tallies = fill::verify(client, backup, &targets).await?;
         for (outcome, tally) in pending.iter_mut().zip(tallies) {
-            outcome.target.open(client).await?;
+            outcome.target.open(client, backup).await?;
             outcome.restored = Some(tally);
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::admin::handles::{Admin, AdminCall};
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
-use crate::admin::{captures, meta};
+use crate::admin::{captures, meta, promotion};
 use crate::clients::request::AdminRequest;
 use crate::member::system::{SYSTEM_GROUP, SystemShard};
 
@@ -28,6 +28,8 @@ use crate::member::system::{SYSTEM_GROUP, SystemShard};
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the other nodes to apply new captures or a new role, which they do not report.
 const APPLY_DELAY: Duration = Duration::from_millis(250);
+/// Maximum size of the description of a backup's source.
+const ANCESTOR_BYTES: usize = 32 << 10;
 
 /// Describes all collections, in the form that `op` selects.
 pub(crate) fn list(admin: &Admin, map: &ClusterMap, op: Option<&str>) -> Value {
@@ -168,14 +170,22 @@ pub(super) async fn update(call: AdminCall<'_>, name: &str) -> Result<Value, Ref
     let update = body.changes();
     captures::check(admin, name, update.capture.as_deref().unwrap_or_default())?;
     let idempotent = IdempotentRequest::of(call)?;
+    let backed_up = request.parameter("with").and_then(|json| {
+        serde_json::from_str::<Ancestor>(json).ok().filter(|_| json.len() <= ANCESTOR_BYTES)
+    });
+    let backed_up = backed_up.map(|ancestor| vec![ancestor]);
     let survey = ReplicaSurvey::take(admin).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let limits = survey.placement_limits();
         map.collections.get(&parsed).map_or(Ok(()), |current| body.check(&current.record.definition()))?;
         let operation = match request.op.as_deref() {
-            Some("restored") => {
-                restore::finish(map, &parsed, request.parameter("id"), update.clone(), &limits)?
-            }
+            Some("restored") => restore::finish(
+                &with_ancestors(map, &parsed, backed_up.clone()),
+                &parsed,
+                request.parameter("id"),
+                update.clone(),
+                &limits,
+            )?,
             _ => transaction::update_collection(map, &parsed, update.clone(), &limits)?,
         };
         let first = map.collections.get(&parsed).and_then(|collection| {
@@ -191,6 +201,15 @@ pub(super) async fn update(call: AdminCall<'_>, name: &str) -> Result<Value, Ref
         await_shards(admin, system).await;
     }
     reply(describe(call, name), changed)
+}
+
+/// Returns the records from which a transaction is built that also replaces the ancestors of a collection.
+fn with_ancestors(map: &ClusterMap, name: &CollectionName, ancestors: Option<Vec<Ancestor>>) -> ClusterMap {
+    let mut map = map.clone();
+    if let Some((collection, ancestors)) = map.collections.get_mut(name).zip(ancestors) {
+        collection.record.ancestors = ancestors.into_iter().take(Ancestor::REMEMBERED).collect();
+    }
+    map
 }
 
 /// Gives the shards time to apply a change of the records.
@@ -209,9 +228,14 @@ pub(super) async fn set_role(call: AdminCall<'_>, name: &str) -> Result<Value, R
     } else {
         CollectionRole::Standby
     };
+    let ancestors = if role == CollectionRole::Promoted {
+        Box::pin(promotion::ancestors(admin, &parsed)).await
+    } else {
+        None
+    };
     let idempotent = IdempotentRequest::of(call)?;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
-        Ok((standby::set_role(map, &parsed, role)?, Value::Null))
+        Ok((standby::set_role(&with_ancestors(map, &parsed, ancestors.clone()), &parsed, role)?, Value::Null))
     });
     changed.await?;
     await_shards(admin, system).await;

@@ -18,6 +18,9 @@ use crate::clients::request;
 use crate::json::json_sample;
 use crate::member::Member;
 
+/// Precedes the tag of an earlier reply. If it still applies, the reply has only the lineage.
+const UNLESS: &str = "unless=";
+
 /// Serves until the node stops.
 pub(crate) async fn serve(member: Arc<Member>, volume: Arc<VolumeGuard>, client: Arc<dyn Session>) {
     let prefix = format!("{}/@meta/", member.config.cluster.root);
@@ -44,11 +47,15 @@ fn announce(member: &Member, client: &dyn Session) -> Result<Box<dyn Declaration
 /// Returns the fields that describe the replying node.
 fn of_node(member: &Member, volume: &VolumeGuard, parameters: &str) -> Result<Value, Refusal> {
     let mut fields = json!({"node": member.config.node.name.as_str(), "lineage": volume.lineage()});
-    for parameter in parameters.split(';').filter(|parameter| !parameter.is_empty()) {
+    for parameter in
+        parameters.split(';').filter(|parameter| !parameter.is_empty() && !parameter.starts_with(UNLESS))
+    {
         let diverged =
             parameter.strip_prefix("lineage=").and_then(|earlier| volume.has_diverged_from(earlier));
         let message = || {
-            format!("@meta accepts only the lineage of an earlier reply as a parameter, got {parameter:?}")
+            format!(
+                "@meta accepts only the lineage of an earlier reply, and its tag as unless, got {parameter:?}"
+            )
         };
         fields["diverged"] = diverged.ok_or_else(|| Refusal::new(Code::InvalidParameter, message()))?.into();
     }
@@ -90,6 +97,12 @@ fn answer(member: &Member, volume: &VolumeGuard, prefix: &str, query: Query) {
         return;
     }
     let known = map.collections.iter().find(|(name, _)| name.as_str() == asked);
+    let unless = query.parameters.split(';').find_map(|parameter| parameter.strip_prefix(UNLESS));
+    if unless.zip(known).is_some_and(|(unless, (_, it))| unless == tag(member, &map, &it.record))
+        && node["diverged"] != true
+    {
+        return request::respond(query, Ok(json!({"lineage": node["lineage"]})));
+    }
     let found =
         known.and_then(|(name, collection)| sample(member, &node, &map, prefix, name, &collection.record));
     match found {
@@ -99,6 +112,24 @@ fn answer(member: &Member, volume: &VolumeGuard, prefix: &str, query: Query) {
             refuse(query, Refusal::new(Code::NoCollection, message));
         }
     }
+}
+
+/// Returns a hash of what mirrors and syncs depend on.
+fn tag(member: &Member, map: &ClusterMap, collection: &CollectionRecord) -> String {
+    let CollectionRecord { incarnation, origin, standby, ancestors, capture, .. } = collection;
+    let facts = json!([
+        member.links.cluster(),
+        common_formats(map),
+        incarnation,
+        origin,
+        standby,
+        ancestors,
+        capture
+    ]);
+    format!(
+        "{:x}",
+        uuid::Uuid::new_v5(&uuid::Uuid::NAMESPACE_OID, facts.to_string().as_bytes()).as_u64_pair().0
+    )
 }
 
 fn sample(
@@ -112,11 +143,20 @@ fn sample(
     let mut description = describe(member, map, name, collection);
     description.as_object_mut()?.extend(node.as_object()?.clone());
     description["formats"] = common_formats(map).into();
+    description["tag"] = tag(member, map, collection).into();
+    if !collection.ancestors.is_empty() {
+        description["ancestors"] = json!(collection.ancestors);
+    }
     if collection.is_volatile() {
         description["volatile"] = true.into();
     }
     if !collection.capture.is_empty() {
-        description["capture"] = json!(collection.capture);
+        // The mirrors of version 0.3 reject a capture with an unknown field.
+        let mut captures = collection.capture.clone();
+        for capture in captures.iter_mut().filter(|capture| capture.drop_oldest) {
+            description["drop_oldest"] = std::mem::take(&mut capture.drop_oldest).into();
+        }
+        description["capture"] = json!(captures);
     }
     Some(json_sample(KeyExpr::try_from(format!("{prefix}{name}")).ok()?, &description))
 }

@@ -86,9 +86,8 @@ impl Configuration {
         self.check_limits(&mut faults);
         self.check_collections(&mut faults);
         self.check_captures(&mut faults);
-        for (n, sync) in self.sync.iter().enumerate() {
-            sync.problems(&self.sync[..n], &self.collections)
-                .for_each(|(key, problem)| faults.add(&format!("sync.{n}.{key}"), problem));
+        for (key, problem) in self.problems_of_copies() {
+            faults.add(&key, problem);
         }
         faults.0.extend(self.access.iter().flat_map(|access| access.check(self)));
         faults.0
@@ -212,7 +211,10 @@ impl Configuration {
         [self.open_password(), self.tls_link(), self.unused_mutual_tls(), self.unused_rules()]
             .into_iter()
             .flatten()
-            .chain(self.sync.iter().filter_map(|sync| sync.warning()))
+            .chain(self.sync.iter().filter_map(|sync| sync.remote().warning("sync", &sync.collection)))
+            .chain(
+                self.mirror.iter().filter_map(|mirror| mirror.remote().warning("mirror", &mirror.collection)),
+            )
             .collect()
     }
 

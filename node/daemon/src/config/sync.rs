@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 pub use odgm_node_mirror::id_prefix;
 pub use odgm_node_mirror::stored::SYNC_STATE;
-pub use odgm_node_mirror::sync::SyncSide;
+pub use odgm_node_mirror::sync::{SyncDirection, SyncSide};
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::Keys;
 use odgm_shard_protocol::quantity::Period;
 use odgm_shard_server::cluster::{CollectionSpec, Replication};
-use odgm_transport::endpoint;
 use serde::{Deserialize, Serialize};
+
+use super::remote::{Remote, overlap, when};
 
 /// Objects that the node keeps equal with another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +21,10 @@ pub struct SyncOptions {
     pub collection: String,
     /// The prefix of the ids.
     pub objects: String,
-    /// The side that wins a conflict.
+    /// The side that wins a conflict if both directions are synced.
     pub prefer: SyncSide,
+    /// Which changes are passed on.
+    pub direction: SyncDirection,
     /// The endpoints of the site.
     #[serde(serialize_with = "super::secret::endpoints_without_secrets")]
     pub connect: Vec<String>,
@@ -38,7 +40,7 @@ pub struct SyncOptions {
     pub cert: Option<PathBuf>,
     /// The private key of the client certificate.
     pub key: Option<PathBuf>,
-    /// The timeout for connecting and for each request, within which a value must cross the link.
+    /// The timeout for connecting and for each request.
     pub timeout: Period,
 }
 
@@ -48,6 +50,7 @@ impl Default for SyncOptions {
             collection: String::new(),
             objects: String::new(),
             prefer: SyncSide::Site,
+            direction: SyncDirection::Both,
             connect: Vec::new(),
             root: "odgm".into(),
             user: None,
@@ -61,24 +64,20 @@ impl Default for SyncOptions {
 }
 
 impl SyncOptions {
-    /// Describes a missing file. The node starts without it, because its own clients do not need the site.
-    pub(super) fn warning(&self) -> Option<String> {
-        let mut files = [&self.password_file, &self.cacert, &self.cert, &self.key].into_iter().flatten();
-        let missing = files.find(|file| !file.exists())?;
-        Some(format!("the sync of {} cannot connect: {} does not exist", self.collection, missing.display()))
+    pub(crate) fn remote(&self) -> Remote {
+        let SyncOptions { connect, root, user, password_file, cacert, cert, key, timeout, .. } = self.clone();
+        Remote { connect, root, user, password_file, cacert, cert, key, timeout }
     }
 
     /// Returns the invalid keys with their problems, given the syncs that precede this one.
-    pub(crate) fn problems(
+    pub(super) fn problems(
         &self,
         earlier: &[SyncOptions],
         collections: &[CollectionSpec],
-    ) -> impl Iterator<Item = (&'static str, String)> {
+    ) -> Vec<(&'static str, Option<String>)> {
         let overlaps = |other: &SyncOptions| {
-            other.collection == self.collection
-                && (other.objects.starts_with(&self.objects) || self.objects.starts_with(&other.objects))
+            other.collection == self.collection && overlap(&other.objects, &self.objects)
         };
-        let when = |is_wrong: bool, problem: &str| is_wrong.then(|| problem.to_owned());
         let lacks_raft =
             |spec: &CollectionSpec| spec.name == self.collection && spec.replication != Replication::Raft;
         let problems = [
@@ -90,25 +89,7 @@ impl SyncOptions {
             ("collection", when(self.collection == SYNC_STATE, "stores the state of the syncs")),
             ("objects", id_prefix(&self.objects).err()),
             ("objects", when(earlier.iter().any(overlaps), "overlaps an earlier sync of the collection")),
-            ("connect", when(self.connect.is_empty(), "must name an endpoint of the site")),
-            (
-                "connect",
-                self.connect.iter().find_map(|text| endpoint::complete(text).err().map(str::to_owned)),
-            ),
-            ("root", Keys::new(&self.root).err().map(|refused| refused.message)),
-            (
-                "user",
-                when(
-                    self.user.is_some() != self.password_file.is_some(),
-                    "and password_file must be given together",
-                ),
-            ),
-            ("cert", when(self.cert.is_some() != self.key.is_some(), "and key must be given together")),
-            (
-                "timeout",
-                when(!(1..=3600).contains(&self.timeout.duration().as_secs()), "must be between 1s and 1h"),
-            ),
         ];
-        problems.into_iter().filter_map(|(key, problem)| Some((key, problem?)))
+        problems.into_iter().chain(self.remote().problems()).collect()
     }
 }

@@ -23,8 +23,8 @@ pub(crate) struct Activity {
     intervals: Mutex<VecDeque<(Interval, WriteTotals)>>,
     pub(crate) writes: Mutex<RecentWrites>,
     pub(crate) timeline: Mutex<Timeline>,
-    /// The syncs that run inside this node, by collection and prefix.
-    pub(crate) syncs: Mutex<BTreeMap<(String, Option<String>), Mirror>>,
+    /// The syncs and mirrors that run inside this node, by collection, prefix and peer.
+    pub(crate) syncs: Mutex<BTreeMap<[Option<String>; 3], Mirror>>,
     /// Held while the replicas are read for a report or a scrape, so that a hanging disk blocks only one thread.
     pub(crate) reading: Arc<tokio::sync::Mutex<()>>,
 }
@@ -37,7 +37,10 @@ impl Activity {
     }
 
     pub(crate) fn report_sync(&self, sync: Mirror) {
-        self.syncs.lock().unpoisoned().insert((sync.collection.clone(), sync.objects.clone()), sync);
+        self.syncs
+            .lock()
+            .unpoisoned()
+            .insert([Some(sync.collection.clone()), sync.objects.clone(), sync.peer.clone()], sync);
     }
 
     /// Returns up to `count` intervals, newest first.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use odgm_node_mirror::board::Board;
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_server::replication::{MaintainedBy, Role};
@@ -32,6 +33,8 @@ pub(crate) struct InventoryCache {
     /// Held during a reading, so that a hanging disk blocks only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
     last: Mutex<Option<Reading>>,
+    /// The running syncs, which store their status only when their state changes.
+    pub(crate) board: Mutex<Board>,
 }
 
 #[derive(Debug, Clone)]
@@ -63,9 +66,17 @@ impl InventoryCache {
                 // The record of a mirror outlives its collection, and the promotion that ends the mirror.
                 inventory.mirrors.retain(|mirror| {
                     let name = CollectionName::parse(&mirror.collection).ok();
-                    name.and_then(|name| records.collections.get(&name))
-                        .is_some_and(|it| mirror.is_sync || it.record.role() != CollectionRole::Promoted)
+                    name.and_then(|name| records.collections.get(&name)).is_some_and(|it| {
+                        mirror.is_sync
+                            || mirror.objects.as_deref() != Some("")
+                            || it.record.role() != CollectionRole::Promoted
+                    })
                 });
+                mirrors::refresh(
+                    &mut inventory.mirrors,
+                    &cache.board.lock().unpoisoned(),
+                    odgm_transport::uptime::now(),
+                );
                 let reused_for = (began.elapsed() * REUSE_FACTOR).clamp(REUSE.0, REUSE.1);
                 *cache.last.lock().unpoisoned() = Some(Reading {
                     groups,

@@ -14,7 +14,9 @@ pub(crate) async fn watch(host: Arc<ShardHost>, activity: Arc<Activity>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while host.member.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let mut counts = host.budget.traffic().write_counts().take();
-        counts.extend(host.captures.write_counts().take());
+        for (kind, count) in host.captures.write_counts().take() {
+            *counts.entry(kind).or_default() += count;
+        }
         let writes = activity.writes.lock().unpoisoned().push(counts);
         activity.push(host.budget.traffic().take_interval(), writes);
     }

@@ -1,27 +1,32 @@
-//! Runs the `sync` section of the configuration. No problem of a sync ends it, or the node.
+//! Runs the `sync` and `mirror` sections of the configuration. No problem ends one of them, or the node.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use odgm_node_mirror::driver::{Driver, close};
-use odgm_node_mirror::problem::{Error, Side};
+use odgm_node_mirror::mirror::{self, Options, Plan};
+use odgm_node_mirror::presence::Presence;
+use odgm_node_mirror::problem::{Error, Problem, Side};
 use odgm_node_mirror::status::{State, Status};
-use odgm_node_mirror::sync::Job;
+use odgm_node_mirror::stored::MIRROR_STATE;
+use odgm_node_mirror::sync::{Job, Rules};
 use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_protocol::protocol::fleet;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::{Session, endpoint};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::probe::Probe;
-use crate::config::{Configuration, SyncOptions};
+use crate::config::remote::Remote;
+use crate::config::{Configuration, MirrorOptions, SyncOptions};
 use crate::context::activity::Activity;
 use crate::reports::mirrors::Mirror;
 
-/// The time between checks for missed changes, which is also the delay after a failure.
+/// The time between the checks of a mirror for missed changes, and the delay after a failure.
 const INTERVAL: Duration = Duration::from_secs(10);
 const LOCK_TTL: Duration = Duration::from_secs(20);
 /// Interval at which the status is published.
@@ -38,10 +43,8 @@ pub(super) struct Syncs {
 
 /// A configuration that a program has built may never have been validated.
 pub(super) fn validate(config: &Configuration) -> anyhow::Result<()> {
-    for (n, sync) in config.sync.iter().enumerate() {
-        if let Some((key, problem)) = sync.problems(&config.sync[..n], &config.collections).next() {
-            anyhow::bail!("sync.{n}.{key} {problem}");
-        }
+    if let Some((key, problem)) = config.problems_of_copies().first() {
+        anyhow::bail!("{key} {problem}");
     }
     Ok(())
 }
@@ -54,11 +57,11 @@ impl Syncs {
         session: Arc<dyn Session>,
         activity: Arc<Activity>,
     ) -> anyhow::Result<Option<Self>> {
-        if config.sync.is_empty() {
+        if config.sync.is_empty() && config.mirror.is_empty() {
             return Ok(None);
         }
         let local = GridClient::new(session, ClientOptions::under(&config.cluster.root)?);
-        let syncs = config.sync.clone();
+        let config = config.clone();
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -69,7 +72,11 @@ impl Syncs {
         let thread =
             std::thread::Builder::new().name("sync".to_owned()).stack_size(8 << 20).spawn(move || {
                 if runtime.block_on(stop.run_until_cancelled(node.ready())).is_some() {
-                    runtime.block_on(join_all(syncs.iter().map(|sync| run(sync, &local, &activity, &stop))));
+                    let host = Host { name: &config.node.name, local, activity, stop };
+                    let syncs = join_all(config.sync.iter().map(|options| Box::pin(host.sync(options))));
+                    let mirrors =
+                        join_all(config.mirror.iter().map(|options| Box::pin(host.mirror(options))));
+                    runtime.block_on(join(syncs, mirrors));
                 }
                 // Closing a session can block while the site is unreachable.
                 runtime.shutdown_background();
@@ -84,33 +91,108 @@ impl Syncs {
     }
 }
 
-async fn run(options: &SyncOptions, local: &GridClient, activity: &Activity, stop: &CancellationToken) {
-    let collection = CollectionName::parse(&options.collection).expect("the name is valid");
-    let driver = Driver { interval: INTERVAL, lock_ttl: LOCK_TTL, stop: stop.clone(), ..Driver::default() };
-    let job = Job::new(&collection, Some(&options.objects), options.prefer, &driver, None);
-    let attempt = async || {
-        let Some(site) = stop.run_until_cancelled(connect(options)).await else { return Ok(()) };
-        let site = site.map_err(|error| Side::Site.not_connected(error))?;
-        let ended = job.attempt(local, &site).await;
-        close(site).await;
-        ended
-    };
-    let persist = async {
-        while let Err(error) = driver.persist(&attempt).await {
-            driver.status.wait_because(error.to_string());
-            stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await;
+/// The node, as its syncs and mirrors see it.
+struct Host<'a> {
+    name: &'a str,
+    local: GridClient,
+    activity: Arc<Activity>,
+    stop: CancellationToken,
+}
+
+impl Host<'_> {
+    async fn sync(&self, options: &SyncOptions) {
+        let driver = Driver {
+            interval: fleet::INTERVAL,
+            lock_ttl: LOCK_TTL,
+            stop: self.stop.clone(),
+            ..Driver::default()
+        };
+        let rules = Rules { prefer: options.prefer, direction: options.direction };
+        let job = Job::new(&name(&options.collection), Some(&options.objects), rules, &driver, None);
+        let shown =
+            Mirror { is_sync: true, ..described(&options.collection, &options.objects, &options.connect) };
+        let attempt = async |site: &GridClient| job.attempt(&self.local, site).await;
+        tokio::select! {
+            () = self.run(&driver, (options.remote(), Side::Site), shown, attempt) => {}
+            () = job.attend(&self.local) => {}
         }
-    };
-    tokio::select! {
-        () = persist => {}
-        () = publish(options, &driver.status, activity) => {}
-        () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
+    }
+
+    async fn mirror(&self, options: &MirrorOptions) {
+        let mut shown = described(&options.collection, options.prefix(), &options.connect);
+        let target = format!("{} at {}", options.target(), shown.peer.unwrap_or_default());
+        shown.peer = Some(target.clone());
+        let driver = Driver {
+            interval: INTERVAL,
+            // A value must cross the link within half of it.
+            lock_ttl: LOCK_TTL.max(options.timeout.duration() * 2).min(Duration::from_secs(1200)),
+            stop: self.stop.clone(),
+            presence: Presence::of_mirror(target),
+            ..Driver::default()
+        };
+        let mirrored = Options {
+            collection: name(&options.collection),
+            target: name(options.target()),
+            positions: name(MIRROR_STATE),
+            objects: options.objects.clone(),
+            keep_deleted: options.keep_deleted,
+            overwrite: false,
+            standby: options.standby,
+        };
+        let plan = Plan::new(&format!("node {}", self.name), &mirrored, &driver);
+        let attempt = async |target: &GridClient| mirror::attempt(&self.local, target, &plan).await;
+        tokio::select! {
+            () = self.run(&driver, (options.remote(), Side::Target), shown, attempt) => {}
+            () = plan.attend(&self.local) => {}
+        }
+    }
+
+    async fn run(
+        &self,
+        driver: &Driver,
+        (remote, side): (Remote, Side),
+        shown: Mirror,
+        work: impl AsyncFn(&GridClient) -> Result<(), Problem>,
+    ) {
+        let attempt = async || {
+            let Some(other) = self.stop.run_until_cancelled(connect(&remote)).await else { return Ok(()) };
+            let other = other.map_err(|error| side.not_connected(error))?;
+            let ended = work(&other).await;
+            close(other).await;
+            ended
+        };
+        let persist = async {
+            while let Err(error) = driver.persist(&attempt).await {
+                driver.status.wait_because(error.to_string());
+                self.stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await;
+            }
+        };
+        tokio::select! {
+            () = persist => {}
+            () = publish(shown, &driver.status, &self.activity) => {}
+            () = async { self.stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
+        }
+    }
+}
+
+fn name(collection: &str) -> CollectionName {
+    CollectionName::parse(collection).expect("the configuration was validated")
+}
+
+fn described(collection: &str, objects: &str, connect: &[String]) -> Mirror {
+    // The settings after the address may include keys.
+    let addresses = Vec::from_iter(connect.iter().filter_map(|text| text.split(['#', '?']).next()));
+    Mirror {
+        collection: collection.to_owned(),
+        objects: Some(objects.to_owned()),
+        peer: Some(addresses.join(", ")),
+        ..Mirror::default()
     }
 }
 
 /// Reads the files of the login each time, because they may be installed or replaced while the node runs.
-async fn connect(options: &SyncOptions) -> Result<GridClient, Error> {
-    let SyncOptions { connect, root, user, password_file, cacert, cert, key, .. } = options.clone();
+async fn connect(options: &Remote) -> Result<GridClient, Error> {
+    let Remote { connect, root, user, password_file, cacert, cert, key, .. } = options.clone();
     let password = password_file.map(|file| match std::fs::read_to_string(&file) {
         Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
         Err(error) => Err(Error::Settings(format!("password_file {}: {error}", file.display()))),
@@ -132,39 +214,40 @@ async fn connect(options: &SyncOptions) -> Result<GridClient, Error> {
 }
 
 /// Shows the status in the log, the metrics and the console. Never returns.
-async fn publish(options: &SyncOptions, status: &Status, activity: &Activity) {
-    let SyncOptions { collection, objects, connect, .. } = options;
-    // The settings after the address may include keys.
-    let addresses = Vec::from_iter(connect.iter().filter_map(|text| text.split(['#', '?']).next()));
-    let labels = [("collection", collection.clone()), ("objects", objects.clone())];
+async fn publish(described: Mirror, status: &Status, activity: &Activity) {
+    let collection = &described.collection;
+    let objects = &described.objects.clone().unwrap_or_default();
+    let kind = if described.is_sync { "sync" } else { "mirror" };
+    let mut labels = vec![("collection", collection.clone()), ("objects", objects.clone())];
+    labels.extend(described.peer.clone().filter(|_| !described.is_sync).map(|target| ("target", target)));
     let started = Instant::now();
     let mut shown = (State::Connecting, None);
     loop {
         let summary = status.summary();
         let lag = summary.lag_ms.map_or_else(|| started.elapsed(), Duration::from_millis);
-        metrics::gauge!("odgm_sync_lag_seconds", &labels).set(lag);
-        metrics::counter!("odgm_sync_conflicts_total", &labels).absolute(summary.conflicts.unwrap_or(0));
+        if described.is_sync {
+            metrics::gauge!("odgm_sync_lag_seconds", &labels).set(lag);
+            metrics::counter!("odgm_sync_conflicts_total", &labels).absolute(summary.conflicts.unwrap_or(0));
+        } else {
+            metrics::gauge!("odgm_outgoing_mirror_lag_seconds", &labels).set(lag);
+        }
         activity.report_sync(Mirror {
-            is_sync: true,
-            collection: collection.clone(),
-            objects: Some(objects.clone()),
-            peer: Some(addresses.join(", ")),
             problem: summary.problem.clone(),
-            state: serde_json::json!(summary.state).as_str().unwrap_or_default().to_owned(),
+            state: summary.state.name().to_owned(),
             lag_ms: summary.lag_ms,
             changes_behind: summary.changes_behind,
-            age_ms: 0,
+            ..described.clone()
         });
         for note in status.take_notes() {
-            tracing::info!(collection, objects, "sync: {note}");
+            tracing::info!(collection, objects, "{kind}: {note}");
         }
         let now = (summary.state, summary.problem);
         match &now {
             _ if now == shown => {}
-            (_, Some(problem)) => tracing::warn!(collection, objects, problem, "sync is waiting"),
-            (state, None) => tracing::info!(collection, objects, ?state, "sync is running"),
+            (_, Some(problem)) => tracing::warn!(collection, objects, problem, "{kind} is waiting"),
+            (state, None) => tracing::info!(collection, objects, ?state, "{kind} is running"),
         }
         shown = now;
-        tokio::time::sleep(REPORT).await;
+        odgm_transport::uptime::pause(REPORT).await;
     }
 }

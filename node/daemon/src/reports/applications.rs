@@ -72,7 +72,14 @@ impl Applications {
         // Several nodes may be configured with a sync, of which one runs it.
         let (lag, mut seen) = (|mirror: &Mirror| mirror.lag_ms.unwrap_or(u64::MAX), BTreeSet::new());
         sum.mirrors.sort_by_key(lag);
-        sum.mirrors.retain(|it| seen.insert((it.is_sync, it.collection.clone(), it.objects.clone())));
+        sum.mirrors.retain(|it| {
+            seen.insert((
+                it.is_sync,
+                it.collection.clone(),
+                it.objects.clone(),
+                it.peer.clone().filter(|_| !it.is_sync),
+            ))
+        });
         sum.mirrors.sort_by_key(|mirror| Reverse(lag(mirror)));
         sum.unlisted_mirrors = sum.unlisted_mirrors.saturating_add(sum.mirrors.len().saturating_sub(LISTED));
         sum.mirrors.truncate(LISTED);

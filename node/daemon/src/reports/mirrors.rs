@@ -1,6 +1,9 @@
 //! The state of the mirrors into this cluster and of the syncs that run on it. The commands store it as objects, which
 //! any client with the permission may have changed.
 
+use std::time::Duration;
+
+use odgm_node_mirror::board::{Board, Objects};
 pub use odgm_node_mirror::stored::{MIRROR_STATE, STATUS_SUFFIX, Source, StoredStatus};
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::state::{ObjectView, Selection};
@@ -8,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::SYNC_STATE;
 
-/// A running command stores its status every minute.
+/// A running command stores or posts its status at least every minute.
 const SILENCE_MS: u64 = 90_000;
 /// The bytes of records that may be parsed for each object of the limit.
 const RECORD_BYTES: usize = 2048;
@@ -64,6 +67,23 @@ pub(crate) fn read(
         }
     }
     Ok(mirrors)
+}
+
+/// Replaces the stored status of each sync by a later notice.
+pub(crate) fn refresh(mirrors: &mut [Mirror], board: &Board, now: Duration) {
+    for sync in mirrors.iter_mut().filter(|mirror| mirror.is_sync) {
+        let objects = Objects(sync.collection.clone(), sync.objects.clone().unwrap_or_default());
+        let posted = board.last_of_sync(&objects, now).map(|(notice, age)| (notice, age.as_millis() as u64));
+        if let Some((notice, age_ms)) = posted.filter(|(notice, age_ms)| {
+            (notice.lag_ms.is_some() || sync.lag_ms.is_none()) && *age_ms < sync.age_ms
+        }) {
+            sync.state = if age_ms > SILENCE_MS { "silent" } else { &notice.state }.to_owned();
+            sync.lag_ms = notice.lag_ms.map(|lag_ms| lag_ms.saturating_add(age_ms));
+            sync.changes_behind = notice.changes_behind;
+            sync.problem.clone_from(&notice.problem);
+            sync.age_ms = age_ms;
+        }
+    }
 }
 
 fn describe(id: &str, status: &StoredStatus, now_ms: u64) -> Mirror {

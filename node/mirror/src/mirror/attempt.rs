@@ -6,14 +6,18 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_client::{GridClient, Lock};
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::Partition;
 use tokio::sync::watch;
 
+use super::compare::DEADLINE_TOLERANCE_MS;
 use super::partition::{Checks, Track};
 use super::pools::Pools;
 use super::prepare::{Plan, Prepared, prepare};
 use crate::driver::release;
+use crate::fleet::Reporter;
 use crate::problem::{Problem, Retry, Side};
+use crate::status::{now_unix_ms, steady_ms};
 
 /// Interval at which each partition is checked for missed changes: while the source changes, and at most.
 const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -32,7 +36,26 @@ const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
 /// Returns what ended the attempt before that.
 pub async fn attempt(source: &GridClient, target: &GridClient, plan: &Plan<'_>) -> Result<(), Problem> {
     match Box::pin(prepare(source, target, plan)).await? {
-        Some((prepared, lock)) => Box::pin(run(&prepared, lock, plan)).await,
+        Some((prepared, lock)) => {
+            let run = Box::pin(run(&prepared, lock, plan));
+            plan.driver.presence.set_active(true);
+            // The source of a standby is a site, not a robot.
+            let ended = match prepared.target.identity.role {
+                CollectionRole::Standby => run.await,
+                _ => {
+                    Reporter {
+                        robot: &prepared.source,
+                        site: &prepared.target,
+                        direction: "up",
+                        driver: plan.driver,
+                    }
+                    .during(run)
+                    .await
+                }
+            };
+            plan.driver.presence.set_active(false);
+            ended
+        }
         None => Ok(()),
     }
 }
@@ -68,6 +91,7 @@ async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Pro
         biased;
         () = lock.lost() => return Err(Side::Target.problem(Retry::Always, "the lock was lost")),
         () = plan.driver.stop.cancelled() => Ok(()),
+        problem = clock_step(plan) => Err(problem),
         never = pace_checks(&checks, plan, [busy, idle]) => match never {},
         ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
     };
@@ -87,6 +111,34 @@ async fn checkpoint(
     store.store(plan.status, source).await
 }
 
+/// Completes after a step of the wall clock, which falsifies the deadlines that are in flight. Their partitions are
+/// then compared again.
+async fn clock_step(plan: &Plan<'_>) -> Problem {
+    let offset = || steady_ms().abs_diff(now_unix_ms());
+    let mut known = offset();
+    loop {
+        tokio::time::sleep(CHECKPOINT).await;
+        if std::mem::replace(&mut known, offset()).abs_diff(known) <= DEADLINE_TOLERANCE_MS
+            || plan.options.keep_deleted
+        {
+            continue;
+        }
+        // The source needs a moment to notice the step.
+        tokio::time::sleep(CHECKPOINT).await;
+        let mut is_affected = false;
+        for partition in (0..).map(Partition).take(plan.status.positions().len()) {
+            plan.status.with(partition, |progress| {
+                progress.position.take_if(|position| position.has_deadlines);
+                is_affected |= progress.position.is_none();
+            });
+        }
+        if is_affected {
+            return Side::Source
+                .problem(Retry::NewAttempt, "the clock was set; comparing the deadlines again");
+        }
+    }
+}
+
 /// Checks often while any partition changes, because the oldest check of all partitions bounds the lag.
 async fn pace_checks(
     checks: &watch::Sender<Checks>,
@@ -94,7 +146,13 @@ async fn pace_checks(
     [busy, idle]: [Duration; 2],
 ) -> Infallible {
     loop {
-        let written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()).await;
+        let written = tokio::select! {
+            written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()) => written,
+            () = plan.status.check_wanted.notified() => {
+                checks.send_modify(|_| ());
+                continue;
+            }
+        };
         let interval = if written.is_ok() { busy } else { idle };
         checks.send_if_modified(|present| std::mem::replace(&mut present.interval, interval) != interval);
     }

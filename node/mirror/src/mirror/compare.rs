@@ -11,8 +11,9 @@ use odgm_shard_client::{Found, Listed, Lister};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::end::{End, Kept, next_page};
+use crate::end::{End, next_page};
 use crate::problem::{At, Problem, Retry, Side};
+use crate::terms::Terms;
 
 /// The difference up to which two deadlines are equal. The target's is later by the duration of its write.
 pub(super) const DEADLINE_TOLERANCE_MS: u64 = 1000;
@@ -28,7 +29,7 @@ pub(super) struct Wanted {
     reader: Reader,
     keys: VecDeque<Listed>,
     is_finished: bool,
-    kept: Option<Kept>,
+    terms: Terms,
     /// The revision and the incarnation of the first page.
     pub(super) revision: u64,
     pub(super) incarnation: String,
@@ -40,7 +41,7 @@ impl Wanted {
         let mut reader = source.reader(partition, pattern);
         let page = next_page(&mut reader).await.at(Side::Source)?.expect("a reader returns a first page");
         let (keys, revision, incarnation) = (page.objects.into(), page.revision, page.incarnation);
-        Ok(Wanted { reader, keys, is_finished: false, kept: source.kept.clone(), revision, incarnation })
+        Ok(Wanted { reader, keys, is_finished: false, terms: source.terms.clone(), revision, incarnation })
     }
 
     /// Fails if the keys come from another history than expected.
@@ -79,6 +80,8 @@ pub(super) struct Present {
     /// The next key of each cursor that is not in `taken`, with the index of the cursor.
     heads: BTreeMap<ObjectKey, (Content, usize)>,
     taken: Vec<usize>,
+    /// Whether to read only where the source has keys. The target of a series has many more.
+    seeks: bool,
 }
 
 /// The keys in one target partition that belong to one source partition.
@@ -87,6 +90,8 @@ struct Cursor {
     /// The source partition, the number of source partitions, and their `partition_by`.
     owner: (Partition, u32, Partitioner),
     keys: VecDeque<(ObjectKey, Content)>,
+    /// Whether the keys so far were wanted, so that the next page may be larger.
+    is_in_range: bool,
 }
 
 enum Pages {
@@ -123,12 +128,15 @@ impl Present {
         let count = (targets / divisor) as usize;
         // A target partition that serves several source partitions is read for each. Rewriting its values then
         // transfers less than reading them.
-        let is_cheap = divisor == sources && count <= VALUE_READERS;
+        let seeks =
+            reading == Reading::Cheapest && source.terms.keeps_extra && source.terms.captures.is_series();
+        let is_cheap = seeks || (divisor == sources && count <= VALUE_READERS);
         let pages = |related| match reading == Reading::Values || (reading == Reading::Cheapest && is_cheap) {
             true => Pages::Values(target.reader(related, &target.subset.pattern())),
             false => Pages::Keys(target.keys(related, (LISTED_KEYS / count).min(1024))),
         };
-        Present::new(related.map(pages), (partition, sources, partitioner))
+        let owner = if seeks { (Partition(0), 1, partitioner) } else { (partition, sources, partitioner) };
+        Present { seeks, ..Present::new(related.map(pages), owner) }
     }
 
     pub(super) fn of_object(target: &End, object: &ObjectId) -> Self {
@@ -137,8 +145,9 @@ impl Present {
     }
 
     fn new(pages: impl Iterator<Item = Pages>, owner: (Partition, u32, Partitioner)) -> Self {
-        let cursors: Vec<_> = pages.map(|pages| Cursor { pages, owner, keys: VecDeque::new() }).collect();
-        Present { taken: (0..cursors.len()).collect(), cursors, heads: BTreeMap::new() }
+        let cursors: Vec<_> =
+            pages.map(|pages| Cursor { pages, owner, keys: VecDeque::new(), is_in_range: false }).collect();
+        Present { taken: (0..cursors.len()).collect(), cursors, heads: BTreeMap::new(), seeks: false }
     }
 
     /// Takes the next key, unless it comes after `limit`.
@@ -146,7 +155,13 @@ impl Present {
         &mut self,
         limit: Option<&ObjectKey>,
     ) -> Result<Option<(ObjectKey, Content)>, Problem> {
+        if self.seeks && limit.is_none() {
+            return Ok(None);
+        }
         while let Some(index) = self.taken.pop() {
+            if let Some(wanted) = limit.filter(|_| self.seeks) {
+                self.cursors[index].seek(wanted);
+            }
             if let Some((key, content)) = self.cursors[index].next().await? {
                 self.heads.insert(key, (content, index));
             }
@@ -159,6 +174,15 @@ impl Present {
 }
 
 impl Cursor {
+    fn seek(&mut self, wanted: &ObjectKey) {
+        let passed = self.keys.partition_point(|(key, _)| key < wanted);
+        self.keys.drain(..passed);
+        let was_in_range = std::mem::replace(&mut self.is_in_range, true) && passed == 0;
+        if let (Pages::Values(reader), true) = (&mut self.pages, self.keys.is_empty() && !was_in_range) {
+            reader.skip_to(wanted);
+        }
+    }
+
     async fn next(&mut self) -> Result<Option<(ObjectKey, Content)>, Problem> {
         while self.keys.is_empty() {
             let (page, has_values) = match &mut self.pages {
@@ -260,22 +284,24 @@ impl Comparison {
         while self.wanted.needs_page() {
             self.wanted.fetch().await?;
         }
-        if let Some((kept, next)) = self.wanted.kept.as_ref().zip(self.wanted.keys.front_mut()) {
-            next.found.expires_unix_ms = kept.deadline(&next.key);
+        let mut has_deadline = true;
+        if let Some(Listed { key, found }) = self.wanted.keys.front_mut() {
+            let deadline = self.wanted.terms.deadline(key, found.expires_unix_ms);
+            has_deadline = deadline.is_some();
+            found.expires_unix_ms = deadline.unwrap_or(0);
         }
+        let compared = |(_, content): (_, Content)| {
+            if has_deadline { content } else { Content { expires_unix_ms: 0, ..content } }
+        };
         let wanted = self.wanted.keys.front().map(|listed| &listed.key);
         Ok(match self.present.take_up_to(wanted).await? {
             Some((key, _)) if Some(&key) != wanted => Some(Pair::Extra(key)),
-            present => self
-                .wanted
-                .keys
-                .pop_front()
-                .map(|listed| Pair::Wanted(listed, present.map(|(_, content)| content))),
+            present => self.wanted.keys.pop_front().map(|listed| Pair::Wanted(listed, present.map(compared))),
         })
     }
 
     fn delete(&mut self, key: ObjectKey) -> Option<Write> {
-        if self.wanted.kept.is_some() || self.deleted.as_ref() == Some(&key.object) {
+        if self.wanted.terms.keeps_extra || self.deleted.as_ref() == Some(&key.object) {
             return None;
         }
         if key.entry.is_none() {

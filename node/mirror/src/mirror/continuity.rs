@@ -3,6 +3,7 @@
 //! If it does not, the target may be the last copy of that data, and only `--overwrite` replaces it.
 
 use odgm_shard_client::Identity;
+use odgm_shard_protocol::model::CollectionRole;
 
 use super::compare::Difference;
 use super::record::Record;
@@ -24,14 +25,38 @@ pub(super) enum Break {
 /// Compares both collections with the record of the last mirror.
 pub(super) fn check(record: Option<&Record>, source: &Identity, target: &Identity) -> Result<(), Break> {
     let record = record.ok_or(Break::NotAMirror)?;
-    let earlier = &record.source;
-    let is_other_cluster =
-        earlier.cluster.as_ref().zip(source.cluster.as_ref()).is_some_and(|(was, is)| was != is);
     if !is_same_history(record.target_origin.as_deref(), &record.target_incarnation, target) {
         Err(Break::TargetReplaced)
     } else if record.target_promotions != target.promotions {
         Err(Break::TargetPromoted)
-    } else if is_other_cluster || earlier.collection != source.meta.collection {
+    } else {
+        check_source(record, source)
+    }
+}
+
+/// Returns whether the mirror of a subset goes on in a target that [`check`] has refused, and deletes nothing of what it
+/// finds there. Robots have no operator who could confirm that a site has failed over or was restored.
+pub(super) fn follows_failover(record: Option<&Record>, source: &Identity, target: &Identity) -> bool {
+    let is_successor = target.role == CollectionRole::Promoted || !target.ancestors.is_empty();
+    record.map_or(is_successor, |record| {
+        (is_successor || record.keeps_deleted) && check_source(record, source).is_ok()
+    })
+}
+
+/// Returns whether the promotion of a target has ended the mirror of a source.
+pub(super) fn has_filled(record: Option<&Record>, source: &Identity, target: &Identity) -> bool {
+    target
+        .ancestors
+        .first()
+        .is_none_or(|parent| source.origin.as_ref().is_none_or(|origin| *origin == parent.origin))
+        || record.is_some_and(|record| !record.is_client && record.source.cluster == source.cluster)
+}
+
+fn check_source(record: &Record, source: &Identity) -> Result<(), Break> {
+    let earlier = &record.source;
+    let is_other_cluster =
+        earlier.cluster.as_ref().zip(source.cluster.as_ref()).is_some_and(|(was, is)| was != is);
+    if is_other_cluster || earlier.collection != source.meta.collection {
         Err(Break::OtherSource(earlier.collection.clone(), earlier.address.clone()))
     } else if !is_same_history(earlier.origin.as_deref(), &earlier.incarnation, source) {
         Err(Break::SourceReplaced)

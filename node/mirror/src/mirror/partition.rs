@@ -19,7 +19,7 @@ use super::pools::Pools;
 use super::prepare::{Plan, Prepared};
 use super::repair::Repairs;
 use crate::problem::{At, Problem, Retry, Side};
-use crate::status::{Position, now_unix_ms};
+use crate::status::{Position, now_unix_ms, steady_ms, steady_ms_at};
 use crate::subset::visible;
 
 /// Number of objects of a partition that are repaired at the same time.
@@ -42,7 +42,7 @@ pub(super) struct Track<'a> {
     pools: &'a Pools,
     checks: watch::Receiver<Checks>,
     repairs: Repairs,
-    /// A revision that the source had reached at a time, in Unix milliseconds. Passing it bounds the lag.
+    /// A revision that the source had reached at a [`steady_ms`]. Passing it bounds the lag.
     mark: Option<(u64, u64)>,
     /// Whether the target has all changes from before this attempt.
     has_caught_up: bool,
@@ -151,7 +151,7 @@ impl<'a> Track<'a> {
     /// Waits until a partition without events has changed, and may be compared again.
     async fn await_change(&mut self, position: &Position) -> Result<(), Problem> {
         loop {
-            let asked_unix_ms = now_unix_ms();
+            let asked_ms = steady_ms();
             let page = self.prepared.source.keys(self.partition, 1).next_page().await.at(Side::Source)?;
             if page.is_none_or(|page| {
                 page.revision + 1 != position.next || page.incarnation != position.incarnation
@@ -160,7 +160,7 @@ impl<'a> Track<'a> {
                 tokio::time::sleep(self.plan.driver.interval.saturating_sub(since)).await;
                 return Ok(());
             }
-            self.synced(asked_unix_ms);
+            self.synced(asked_ms);
             if self.is_finished() {
                 return Ok(());
             }
@@ -196,7 +196,7 @@ impl<'a> Track<'a> {
             return if view.revision + 1 < reached.next { Err(Break::SourceDiverged.into()) } else { Ok(()) };
         }
         let Prepared { source, target, .. } = self.prepared;
-        if source.kept.is_some() {
+        if source.terms.keeps_extra {
             return Ok(());
         }
         let present = Present::of_partition(source, target, self.partition, Reading::Keys);
@@ -219,7 +219,7 @@ impl<'a> Track<'a> {
         });
         drop(turn);
         let _turn = pools.copying.turn().await;
-        let asked_unix_ms = now_unix_ms();
+        let asked_ms = steady_ms();
         let wanted = Wanted::open(source, partition, &source.subset.pattern()).await?;
         // The keys of another collection of the same name must not replace those in the target unchecked.
         if let Some(reached) = self.position() {
@@ -232,7 +232,14 @@ impl<'a> Track<'a> {
         }
         if !target.subset.is_whole() {
             // Another mirror may have started since, whose objects the comparison would delete.
-            target.subset.check_overlap((&target.client, Side::Target), &self.plan.options.positions).await?;
+            target
+                .subset
+                .check_overlap(
+                    (&target.client, Side::Target),
+                    &self.plan.options.positions,
+                    target.identity.role,
+                )
+                .await?;
         }
         let mut position = Position {
             next: wanted.revision + 1,
@@ -256,17 +263,17 @@ impl<'a> Track<'a> {
             }
             Ok(())
         };
-        pools.copying.write(target, write).await?;
+        pools.copying.write((target, self.plan.status), write).await?;
         status.finish_copy(partition, position);
         (self.repairs, self.mark, self.copied_at) = (repairs, None, Some(Instant::now()));
-        self.synced(asked_unix_ms);
+        self.synced(asked_ms);
         Ok(())
     }
 
     /// Writes a batch of changes.
     async fn apply(&mut self, fed: Fed, position: &mut Position) -> Result<(), Problem> {
         let (Fed { mut events, next, head, .. }, status) = (fed, self.plan.status);
-        let head = head.map(|(revision, age)| (revision, now_unix_ms().saturating_sub(millis(age))));
+        let head = head.map(|(revision, age)| (revision, steady_ms().saturating_sub(millis(age))));
         let end = status.with(self.partition, |progress| {
             let end = head.map_or(position.next + progress.behind, |(revision, _)| revision + 1).max(next);
             (progress.behind, progress.problem) = (end.saturating_sub(position.next), None);
@@ -278,9 +285,11 @@ impl<'a> Track<'a> {
             position.time =
                 last.filter(|last| last.revision + 1 == next).and_then(|last| Some(last.timestamp?.time));
         }
-        if let Some(kept) = &self.prepared.source.kept {
-            events.retain(|event| !event.deleted);
-            events.iter_mut().for_each(|event| event.found.expires_unix_ms = kept.deadline(&event.key));
+        let terms = &self.prepared.source.terms;
+        events.retain(|event| !(event.deleted && terms.keeps_deleted));
+        for event in &mut events {
+            event.found.expires_unix_ms =
+                terms.deadline(&event.key, event.found.expires_unix_ms).unwrap_or(0);
         }
         if !events.is_empty() {
             let _turn = self.pools.following.turn().await;
@@ -289,20 +298,19 @@ impl<'a> Track<'a> {
             let writes: Vec<Write> = events.into_iter().map(Write::from).collect();
             status.count_writes(&writes);
             let write = async |loader: &mut Loader| loader.write(writes).await.at(Side::Target);
-            self.pools.following.write(&self.prepared.target, write).await?;
+            self.pools.following.write((&self.prepared.target, status), write).await?;
             let objects = self.repairs.take(now_unix_ms());
             self.repair(objects, &position.incarnation).await?;
         }
         position.next = next;
-        // A commit time in the future shows that the clocks disagree, and says nothing about the lag.
-        let committed = committed.map(millis).filter(|unix_ms| *unix_ms <= now_unix_ms());
+        let committed = committed.map(millis).and_then(steady_ms_at);
         status.with(self.partition, |progress| {
             (progress.position, progress.behind) = (Some(position.clone()), end - next);
-            progress.synced_unix_ms = progress.synced_unix_ms.max(committed);
+            progress.synced_ms = progress.synced_ms.max(committed);
         });
         self.mark = head.filter(|(revision, _)| *revision < next).or(self.mark).or(head);
-        if let Some((_, unix_ms)) = self.mark.take_if(|(revision, _)| *revision < next) {
-            self.synced(unix_ms);
+        if let Some((_, at_ms)) = self.mark.take_if(|(revision, _)| *revision < next) {
+            self.synced(at_ms);
         }
         Ok(())
     }
@@ -329,13 +337,16 @@ impl<'a> Track<'a> {
             }
             Ok(())
         };
-        self.pools.following.write(target, write).await
+        self.pools.following.write((target, self.plan.status), write).await
     }
 
-    fn synced(&mut self, unix_ms: u64) {
-        self.has_caught_up = true;
-        self.plan.status.with(self.partition, |progress| {
-            (progress.synced_unix_ms, progress.problem) = (Some(unix_ms), None)
-        });
+    fn synced(&mut self, at_ms: u64) {
+        if !std::mem::replace(&mut self.has_caught_up, true) {
+            self.plan.status.report_due.notify_one();
+        }
+        self.plan.status.has_advanced.notify_one();
+        self.plan
+            .status
+            .with(self.partition, |progress| (progress.synced_ms, progress.problem) = (Some(at_ms), None));
     }
 }

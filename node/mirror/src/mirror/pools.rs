@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::end::End;
 use crate::problem::{At, Problem, Side};
+use crate::status::Status;
 
 /// Number of partitions that are copied, and of those whose changes are written, at the same time.
 const COPIES: usize = 4;
@@ -41,7 +42,7 @@ impl Pool {
     /// because those writes must not overtake later ones.
     pub(super) async fn write(
         &self,
-        target: &End,
+        (target, status): (&End, &Status),
         write: impl AsyncFnOnce(&mut Loader) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
         if target.fence.is_none() && target.subset.is_whole() {
@@ -53,9 +54,11 @@ impl Pool {
             Some(loader) => loader,
             None => target.loader(target.fence).await?,
         };
+        let dropped = loader.dropped();
         let written = write(&mut loader).await;
         if !written.as_ref().is_err_and(|problem| problem.side == Side::Target) {
             loader.flush().await.at(Side::Target)?;
+            status.count_dropped(loader.dropped() - dropped);
             self.idle.lock().unpoisoned().push(loader);
         }
         written

@@ -8,11 +8,13 @@ use odgm_shard_protocol::model::CollectionRole;
 use super::continuity::{self, Break};
 use super::options::Options;
 use super::record::{Origin, Record, Slot, Store};
-use crate::creation::{create, description_of, exists, failed_to, for_records};
-use crate::driver::{Driver, host, release};
+use super::standby;
+use crate::creation::{create, description_of, exists, for_records};
+use crate::driver::{Driver, release};
 use crate::end::End;
+use crate::presence::host;
 use crate::problem::{At, Problem, Retry, Side};
-use crate::status::{Status, now_unix_ms};
+use crate::status::{Status, now_unix_ms, steady_ms_at};
 use crate::subset::Subset;
 
 /// What all attempts share.
@@ -44,6 +46,8 @@ struct Inspected {
     earlier: Option<Record>,
     /// Whether that mirror wrote without a fence, so that the target may have taken it for another client.
     was_unfenced: bool,
+    /// See [`Record::keeps_extra`].
+    keeps_extra: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -52,6 +56,12 @@ impl<'a> Plan<'a> {
         let address = format!("{source} from {}", host());
         let subset = Subset::new(&options.target, options.objects.as_deref());
         Plan { options, status: &driver.status, driver, subset, address }
+    }
+
+    /// Keeps the nodes of the source informed of the status, also between attempts. Never returns.
+    pub async fn attend(&self, source: &GridClient) {
+        let subset = Subset::new(&self.options.collection, self.options.objects.as_deref());
+        self.driver.attend((source, Side::Source), &subset).await;
     }
 
     /// `--overwrite` concerns only what the target holds at the start of the command.
@@ -90,16 +100,29 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         create(there, name, &description_of(&source).await?, plan.status).await?;
     }
     let target = End::find(Side::Target, client, name, &plan.subset).await?;
-    if plan.options.keep_deleted {
-        source.keep_deleted_in(&target).await?;
-    }
     target.check_is_not(&source)?;
-    if target.identity.role == CollectionRole::Promoted {
-        return refuse(format!(
-            "collection {name} was promoted, and accepts no mirror. To make it a standby again, run \
-             `odgm collection demote {name}` in its cluster"
-        ));
+    if target.identity.role == CollectionRole::Standby && !plan.subset.is_whole() {
+        let message = format!("collection {name} is a standby; the mirror continues when it is promoted");
+        return Err(
+            Side::Target.problem(if plan.driver.once { Retry::Never } else { Retry::Always }, &message)
+        );
     }
+    let check_promotion = |record: Option<&Record>, source: &End| {
+        let has_ended =
+            plan.options.standby || continuity::has_filled(record, &source.identity, &target.identity);
+        if !(has_ended && plan.subset.is_whole() && target.identity.role == CollectionRole::Promoted) {
+            return Ok(());
+        }
+        let message = format!(
+            "collection {name} was promoted, and accepts no mirror from its former source. To make it a standby again, run \
+             `odgm collection demote {name}` in its cluster"
+        );
+        Err(Side::Target.problem(Retry::Never, &message))
+    };
+    check_promotion(None, &source)?;
+    let follows_failover = |record: Option<&Record>, source: &End| {
+        !plan.subset.is_whole() && continuity::follows_failover(record, &source.identity, &target.identity)
+    };
     if target.identity.volatile {
         return refuse(format!(
             "collection {name} is kept only in memory, so a restart could empty it without the mirror noticing. \
@@ -109,13 +132,14 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     // The record is read second, because another mirror stores its record before its first key.
     let is_target_empty = target.is_empty().await?;
     if !exists(there, positions).await? {
-        if !is_target_empty && !plan.overwrites() {
+        if !is_target_empty && !plan.overwrites() && !follows_failover(None, &source) {
             return Err(Break::NotAMirror.into());
         }
         create(there, positions, &for_records(), plan.status).await?;
     }
-    plan.subset.check_overlap(there, positions).await?;
     let (slot, stored) = Slot::read(client, positions, plan.subset.key("")).await?;
+    check_promotion(stored.iter().flatten().next(), &source)?;
+    plan.subset.check_overlap(there, positions, target.identity.role).await?;
     let record = match stored.filter(|_| !plan.overwrites()).transpose() {
         Ok(record) => record,
         Err(error) => {
@@ -128,12 +152,18 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         source.identity.diverged =
             source.client.identity(collection, Some(lineage)).await.at(Side::Source)?.diverged;
     }
+    let mut keeps_extra = false;
     let earlier = match continuity::check(record.as_ref(), &source.identity, &target.identity) {
         Ok(()) => record,
         // After a promotion, clients may have emptied the target on purpose.
         Err(cause) if plan.overwrites() || (is_target_empty && cause != Break::TargetPromoted) => None,
+        Err(_) if follows_failover(record.as_ref(), &source) => {
+            keeps_extra = true;
+            None
+        }
         Err(cause) => return Err(cause.into()),
     };
+    keeps_extra |= earlier.as_ref().is_some_and(|record| record.keeps_extra);
     if !plan.options.keep_deleted && earlier.as_ref().is_some_and(|record| record.keeps_deleted) {
         return refuse(
             "the last mirror kept deleted objects. Add --keep-deleted, or delete them with --overwrite"
@@ -144,17 +174,13 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     let was_unfenced = earlier.as_ref().is_some_and(|record| record.target_origin.is_none());
     // The keys that were mirrored without --keep-deleted have to lose their deadlines.
     let earlier = earlier.filter(|record| record.keeps_deleted == plan.options.keep_deleted);
-    Ok(Inspected { source, target, is_target_empty, slot, earlier, was_unfenced })
+    Ok(Inspected { source, target, is_target_empty, slot, earlier, was_unfenced, keeps_extra })
 }
 
 /// Locks other writers out of the target.
 async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<'_>) -> Result<(), Problem> {
-    let name = &plan.options.target;
     if plan.options.standby && target.identity.role == CollectionRole::Open {
-        let demoted = target.client.admin(&format!("collections/{name}"), Some("demote"), &[], None).await;
-        demoted
-            .map_err(|error| failed_to(Side::Target, &format!("make collection {name} a standby"), error))?;
-        plan.status.note(format!("collection {name} is now a standby in the target cluster"));
+        standby::demote(target, plan.status).await?;
     }
     target.fence =
         target.take_over(lock, if overwrites { Takeover::Overwrite } else { Takeover::Keep }).await?;
@@ -168,13 +194,31 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
 
 /// Stores the record of this mirror, with the earlier positions if they still apply.
 async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
-    let Inspected { source, mut target, is_target_empty, slot, earlier, was_unfenced } = inspected;
+    let Inspected { mut source, mut target, is_target_empty, slot, earlier, was_unfenced, keeps_extra } =
+        inspected;
     let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
-    // A fence belongs to a whole partition.
-    if plan.subset.is_whole() {
+    let is_client = target.identity.role == CollectionRole::Promoted;
+    // A fence belongs to a whole partition, and a promoted one accepts none.
+    if plan.subset.is_whole() && !is_client {
         take_over(&mut target, lock, overwrites || was_unfenced, plan).await?;
     }
-    let owns_target = overwrites && (plan.options.standby || target.identity.role == CollectionRole::Standby);
+    let is_standby = target.identity.role == CollectionRole::Standby;
+    let owns_target = overwrites && is_standby;
+    let mut captures = earlier.as_ref().map(|record| record.captures.clone()).unwrap_or_default();
+    if is_standby {
+        captures = standby::copy_captures(&source, &mut target, captures, plan.status).await?;
+    }
+    source.terms = target.terms_as_target(plan.options.keep_deleted).await?;
+    source.terms.keeps_extra |= keeps_extra;
+    if keeps_extra && earlier.is_none() {
+        plan.status.note(
+            "the target was promoted or restored; comparing all keys, and keeping those that only it has"
+                .to_owned(),
+        );
+    }
+    if !plan.status.has_started() && !plan.subset.is_whole() && source.is_empty().await? {
+        plan.status.note(source.explain_no_match().await);
+    }
     let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);
     let earlier = earlier.filter(|record| {
         let applies = record.source.incarnation == origin.incarnation && record.positions.len() == partitions;
@@ -195,18 +239,21 @@ async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Pre
         target_promotions: target.identity.promotions,
         owns_target,
         keeps_deleted: plan.options.keep_deleted,
+        keeps_extra,
+        is_client,
+        captures,
         updated_unix_ms,
         lag_ms: synced_unix_ms.map(|synced| updated_unix_ms.saturating_sub(synced)),
         changes_behind,
         positions: positions.clone(),
     };
     let store = Store::claim(slot, record).await?;
-    plan.status.start(&positions, synced_unix_ms);
+    plan.status.start(&positions, synced_unix_ms.and_then(steady_ms_at));
     Ok(Prepared { source, target, store, was_target_empty: is_target_empty })
 }
 
 fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
-    let Identity { meta, cluster, origin, lineage, .. } = source.identity.clone();
+    let Identity { meta, cluster, origin, lineage, ancestors, .. } = source.identity.clone();
     Origin {
         collection: meta.collection,
         incarnation: meta.incarnation,
@@ -214,5 +261,7 @@ fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
         origin,
         lineage,
         address: plan.address.clone(),
+        hash: plan.subset.is_whole().then_some(meta.hash),
+        ancestors: if plan.subset.is_whole() { ancestors } else { Vec::new() },
     }
 }

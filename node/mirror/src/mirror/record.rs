@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use odgm_shard_client::{Consistency, GridClient, Put, PutCondition};
+use odgm_shard_protocol::model::Ancestor;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -25,6 +26,15 @@ pub(super) struct Record {
     pub(super) owns_target: bool,
     #[serde(default)]
     pub(super) keeps_deleted: bool,
+    /// Whether the mirror has continued in a promoted or restored target, whose other objects it leaves alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) keeps_extra: bool,
+    /// Whether it began after the target's promotion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_client: bool,
+    /// The captures that it has given to a standby.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) captures: Vec<serde_json::Value>,
     pub(super) updated_unix_ms: u64,
     /// The lag at the time of the update.
     pub(super) lag_ms: Option<u64>,
@@ -44,6 +54,32 @@ pub(super) struct Origin {
     pub(super) lineage: Option<String>,
     /// The endpoints and the root of the cluster, and the host that the mirror runs on. Used only in messages.
     pub(super) address: String,
+    /// These two are omitted for a subset, which fills no standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hash: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) ancestors: Vec<Ancestor>,
+}
+
+/// Returns the ancestors of a collection that is about to be promoted, given the record of the mirror into it. Returns
+/// `None` if no mirror has filled it since its last promotion.
+pub fn ancestors_of_standby(record: &[u8], origin: &str, promotions: u64) -> Option<Vec<Ancestor>> {
+    let Record { source, positions, target_origin, target_promotions, keeps_deleted, .. } =
+        serde_json::from_slice(record).ok()?;
+    if (target_origin.as_deref(), target_promotions) != (Some(origin), promotions) {
+        return None;
+    }
+    let is_exact = source.hash.is_some() && !keeps_deleted;
+    let is_complete = is_exact && positions.iter().all(Option::is_some);
+    let revision =
+        |position: Option<Position>| position.filter(|_| is_exact).map_or(0, |it| it.next.saturating_sub(1));
+    let parent = Ancestor {
+        origin: source.origin?,
+        incarnation: source.incarnation,
+        hash: source.hash.unwrap_or_default(),
+        revisions: positions.into_iter().map(revision).collect(),
+    };
+    Some([parent].into_iter().chain(source.ancestors.into_iter().filter(|_| is_complete)).collect())
 }
 
 /// The key of a record, and the revision at which it was last read or written.

@@ -1,10 +1,10 @@
-//! The keys that are set aside, so that they do not delay the others. Sends nothing and reads no clock.
+//! The keys that have failed, and when they are tried again. Sends nothing and reads no clock.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::parameters::MAX_TIMEOUT;
+use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, millis};
 
 /// The delay after the second failure, which then doubles, and its maximum.
 const DELAYS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(900));
@@ -23,19 +23,22 @@ struct Failed {
     cause: Cause,
     /// The number of earlier failures in a row.
     repeats: u32,
-    due: Instant,
+    due_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Deferred(BTreeMap<ObjectKey, Failed>);
 
 impl Deferred {
-    pub(super) fn add(&mut self, key: &ObjectKey, cause: Cause, now: Instant) {
+    /// Returns the time of the next try.
+    pub(super) fn add(&mut self, key: &ObjectKey, cause: Cause, now_ms: u64) -> u64 {
         let repeats = self.0.get(key).map_or(0, |failed| failed.repeats.saturating_add(1));
         // A first timeout usually means that the link has failed.
         let is_prompt = repeats == 0 && cause == Cause::TimedOut;
         let factor = if is_prompt { 0 } else { 2_u32.saturating_pow(repeats.saturating_sub(1)) };
-        self.0.insert(key.clone(), Failed { cause, repeats, due: now + (DELAYS.0 * factor).min(DELAYS.1) });
+        let due_ms = now_ms + millis((DELAYS.0 * factor).min(DELAYS.1));
+        self.0.insert(key.clone(), Failed { cause, repeats, due_ms });
+        due_ms
     }
 
     pub(super) fn remove(&mut self, key: &ObjectKey) {
@@ -46,12 +49,13 @@ impl Deferred {
         self.0.keys()
     }
 
-    pub(super) fn has_timed_out(&self, key: &ObjectKey) -> bool {
-        self.0.get(key).is_some_and(|failed| failed.cause == Cause::TimedOut)
+    /// Returns the time until which even a change does not give a key the link.
+    pub(super) fn barred_until(&self, key: &ObjectKey) -> u64 {
+        self.0.get(key).filter(|failed| failed.cause == Cause::TimedOut).map_or(0, |failed| failed.due_ms)
     }
 
-    pub(super) fn due(&self, now: Instant) -> Vec<ObjectKey> {
-        self.0.iter().filter(|(_, failed)| failed.due <= now).map(|(key, _)| key.clone()).collect()
+    pub(super) fn lift_bars(&mut self) {
+        self.0.values_mut().for_each(|failed| failed.due_ms = 0);
     }
 
     /// Returns the timeout for the next attempt.

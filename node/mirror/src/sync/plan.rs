@@ -7,37 +7,12 @@ use odgm_shard_protocol::object::Value;
 use serde::{Deserialize, Serialize};
 
 use super::merge::{Base, Loss, merge};
-use super::side::SyncSide;
+use super::side::SyncSide::{Local, Site};
+use super::side::{Rules, SyncSide};
+use super::version::{Agreed, Mark, Stamp, Uptime, Version};
 
-/// A point in the history of a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Mark {
-    pub(super) incarnation: [u8; 16],
-    pub(super) revision: u64,
-}
-
-/// A key on one side.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Version {
-    pub(super) value: Option<Value>,
-    /// By the clock of its side, and compared only with earlier deadlines of that side. 0 is none.
-    pub(super) deadline: u64,
-    /// The time to live of a copy; 0 is none.
-    pub(super) ttl_ms: u64,
-    /// The revision of the object, if the key has a value.
-    pub(super) revision: Option<u64>,
-    /// All changes up to here are included.
-    pub(super) mark: Mark,
-}
-
-/// The state of a key that both sides have seen.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Agreed {
-    pub(super) base: Base,
-    pub(super) deadlines: [u64; 2],
-    /// Whether the outcome of a write could not be found out, so that the base may be outdated.
-    pub(super) is_doubtful: bool,
-}
+/// How far apart a key and its copy may expire although both clocks are right.
+pub(super) const EXPIRY_GAP_MS: u64 = 3000;
 
 /// A conditional write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,19 +24,24 @@ pub(super) struct Step {
     pub(super) if_revision: Option<u64>,
     /// The write appears in the history after this point.
     pub(super) after: Mark,
-    then: Agreed,
+    pub(super) then: Agreed,
     /// Whether this side has a new deadline that the other side still has to get.
     is_renewed: bool,
 }
 
 impl Step {
-    /// Returns the state after the write, given the deadline that it has set.
-    pub(super) fn applied(&self, deadline: u64) -> Agreed {
+    /// Returns the state after the write.
+    pub(super) fn applied(&self, stamp: Stamp) -> Agreed {
         let mut agreed = self.then.clone();
+        agreed.times.site.take_if(|_| self.side == Site);
         if !self.is_renewed {
-            agreed.deadlines[self.side as usize] = deadline;
+            agreed.set_stamp(self.side, stamp);
         }
         agreed
+    }
+
+    pub(super) fn stamp_at(&self, written: u64) -> Stamp {
+        self.value.as_ref().map(|_| Stamp::of_put(written, self.ttl_ms)).unwrap_or_default()
     }
 }
 
@@ -72,50 +52,117 @@ pub(super) enum Deletes {
     Undo,
 }
 
-/// Returns the next write with the changes that it overrules, or `None` if both sides are equal.
-pub(super) fn plan(
-    agreed: &Agreed,
-    versions: &[Version; 2],
-    prefer: SyncSide,
-    deletes: Deletes,
-) -> Option<(Step, Vec<Loss>)> {
-    let (at, values) =
-        (|side: SyncSide| &versions[side as usize], versions.each_ref().map(|it| it.value.as_ref()));
-    let is_renewed =
-        |side: SyncSide| at(side).value.is_some() && at(side).deadline != agreed.deadlines[side as usize];
-    let (mut value, mut losses) = merge(&agreed.base, values, prefer);
-    if value.is_none()
-        && let Some(kept) = SyncSide::BOTH.into_iter().find(|side| at(*side).value.is_some())
-    {
-        // A copy expires while the link is down, although the original was renewed.
-        let has_lapsed = agreed.deadlines[kept.other() as usize] > 0 && is_renewed(kept);
-        if has_lapsed || agreed.is_doubtful || deletes == Deletes::Undo {
-            (value, losses) = (at(kept).value.clone(), vec![Loss::whole(kept.other(), values)]);
+#[derive(Debug)]
+pub(super) enum Next {
+    Equal,
+    /// A write, with the changes that it overrules.
+    Write(Box<Step>, Vec<Loss>),
+    /// The sides differ, but the one that would have to change is never written.
+    Leave,
+    /// The key has expired here, and is about to expire at the site.
+    AwaitExpiry,
+}
+
+/// What is known about a key.
+pub(super) struct Facts<'a> {
+    pub(super) agreed: &'a Agreed,
+    pub(super) versions: &'a [Version; 2],
+    pub(super) rules: Rules,
+    pub(super) now: Uptime,
+}
+
+impl Facts<'_> {
+    pub(super) fn plan(&self, deletes: Deletes) -> Next {
+        let Some((value, losses)) = self.result(deletes) else { return Next::AwaitExpiry };
+        let Rules { prefer, .. } = self.rules;
+        let has_deadline = self.versions.iter().any(|version| version.stamp.deadline > 0);
+        let renewed =
+            [prefer, prefer.other()].into_iter().find(|side| has_deadline && self.is_renewed(*side));
+        let renewed = renewed.map(|side| self.rules.source().unwrap_or(side));
+        // The local side comes first. Its write is quick, so it rarely meets another one.
+        let is_behind = |side: &SyncSide| {
+            self.at(*side).value != value || (value.is_some() && renewed == Some(side.other()))
+        };
+        match SyncSide::BOTH.into_iter().find(is_behind) {
+            None => Next::Equal,
+            Some(_) if self.rules.source().is_some_and(|source| self.at(source).value != value) => {
+                Next::Leave
+            }
+            Some(side) => Next::Write(Box::new(self.step(side, value, renewed)), losses),
         }
     }
-    if agreed.is_doubtful {
-        let differing = SyncSide::BOTH.into_iter().filter(|side| at(*side).value != value);
-        losses = differing.map(|side| Loss::whole(side, values)).collect();
+
+    /// Returns the value for both sides and the changes that it lacks, or `None` if an expiry is imminent.
+    fn result(&self, deletes: Deletes) -> Option<(Option<Value>, Vec<Loss>)> {
+        let Facts { agreed, rules, .. } = self;
+        let values = self.versions.each_ref().map(|version| version.value.as_ref());
+        let take = |side: SyncSide| {
+            let other = values[side.other() as usize];
+            let loses = other != values[side as usize] && Base::of(other) != agreed.base;
+            (self.at(side).value.clone(), Vec::from_iter(loses.then(|| Loss::whole(side.other(), values))))
+        };
+        let mut result = rules.source().map_or_else(|| merge(&agreed.base, values, rules.prefer), take);
+        if let [None, Some(_)] | [Some(_), None] = values {
+            let gone = if values[0].is_none() { Local } else { Site };
+            let stamp = if agreed.base == Base::Absent { Stamp::default() } else { agreed.stamp(gone) };
+            let is_renewed = self.is_renewed(gone.other());
+            let is_imminent =
+                |late: u64| late.min(self.at(Site).ttl_ms()) < EXPIRY_GAP_MS && self.at(Site).ttl_ms() > 0;
+            match (gone, self.at(gone).overdue_ms(stamp)) {
+                (Local, Some(late)) if !is_renewed && is_imminent(late) => return None,
+                (Local, Some(_)) => result = take(Site),
+                // A robot that was switched off cannot tell for how long, so its own deadline proves nothing.
+                (Site, Some(_)) if !is_renewed => {
+                    result = take(if self.is_copy_current() { Local } else { Site })
+                }
+                _ => {}
+            }
+            let is_unsure = agreed.is_doubtful || (stamp.deadline > 0 && is_renewed);
+            if result.0.is_none() && (deletes == Deletes::Undo || (is_unsure && rules.source().is_none())) {
+                result = take(gone.other());
+            }
+        }
+        if agreed.is_doubtful {
+            let differing = SyncSide::BOTH.into_iter().filter(|side| self.at(*side).value != result.0);
+            result.1 = differing.map(|side| Loss::whole(side, values)).collect();
+        }
+        Some(result)
     }
-    let has_deadline = versions.iter().any(|version| version.deadline > 0);
-    let renewed = [prefer, prefer.other()].into_iter().find(|side| has_deadline && is_renewed(*side));
-    // The local side comes first. Its write is quick, so it rarely meets another one.
-    let side = SyncSide::BOTH
-        .into_iter()
-        .find(|side| at(*side).value != value || (value.is_some() && renewed == Some(side.other())))?;
-    let (own, other) = (at(side), at(side.other()));
-    let mut then =
-        Agreed { base: Base::of(other.value.as_ref()), deadlines: agreed.deadlines, is_doubtful: false };
-    then.deadlines[side.other() as usize] = other.deadline;
-    let ttl_ms = if renewed == Some(side.other()) || own.value.is_none() { other.ttl_ms } else { own.ttl_ms };
-    let step = Step {
-        side,
-        value,
-        ttl_ms,
-        if_revision: own.revision,
-        after: own.mark,
-        then,
-        is_renewed: renewed == Some(side),
-    };
-    Some((step, losses))
+
+    fn step(&self, side: SyncSide, value: Option<Value>, renewed: Option<SyncSide>) -> Step {
+        let (own, other) = (self.at(side), self.at(side.other()));
+        let mut then = self.agreed.clone();
+        then.adopt(side.other(), other);
+        let mut ttl_ms = if own.value.is_some() { own.ttl_ms() } else { other.ttl_ms() };
+        if renewed == Some(side.other()) {
+            // The local clock may have jumped since the renewal, so only a shorter time to live shortens the site's.
+            let may_shorten = side == Local || other.stamp.ttl_ms() < ttl_ms;
+            ttl_ms = if may_shorten { other.ttl_ms() } else { other.ttl_ms().max(ttl_ms) };
+            then.times.copy_lasts_until =
+                (side == Site).then(|| Uptime { ms: self.now.ms.saturating_add(ttl_ms), ..self.now });
+        }
+        Step {
+            side,
+            value,
+            ttl_ms,
+            if_revision: own.revision,
+            after: own.mark,
+            then,
+            is_renewed: renewed == Some(side),
+        }
+    }
+
+    /// Returns whether the time that has elapsed proves that the site's copy cannot have expired yet.
+    fn is_copy_current(&self) -> bool {
+        let until = self.agreed.times.copy_lasts_until.filter(|_| self.rules.source() != Some(Site));
+        until.is_some_and(|until| until.boot == self.now.boot && self.now.ms + EXPIRY_GAP_MS < until.ms)
+    }
+
+    fn is_renewed(&self, side: SyncSide) -> bool {
+        self.at(side).is_renewed_since(self.agreed.stamp(side))
+    }
+
+    fn at(&self, side: SyncSide) -> &Version {
+        &self.versions[side as usize]
+    }
 }

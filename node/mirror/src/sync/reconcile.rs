@@ -3,13 +3,16 @@
 //! Each write is recorded before it is sent, and its outcome is found out before the key is merged again. Otherwise
 //! a write whose reply was lost would look like a change by the other side, and could undo a later one.
 
-use odgm_shard_protocol::object::{ObjectId, ObjectKey};
+use odgm_shard_protocol::model::clock::unix_ms;
+use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::merge::{Base, Loss};
-use super::plan::{Agreed, Deletes, Mark, Step, Version, plan};
-use super::side::SyncSide;
+use super::plan::{Deletes, Facts, Next, Step};
+use super::rewind::Rewind;
+use super::side::{Rules, SyncSide};
+use super::version::{Agreed, Mark, Uptime, Version};
 use crate::problem::Problem;
 
 /// Number of writes after which a key that keeps changing is left for later.
@@ -18,70 +21,139 @@ const WRITES: usize = 6;
 /// What the sync stores about a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Row {
-    agreed: Agreed,
+    pub(super) agreed: Agreed,
     /// The write that may have been sent, with its request id.
-    pending: Option<(Step, Uuid)>,
+    pub(super) pending: Option<(Step, Uuid)>,
     /// The points at which both sides were equal.
     settled: Option<[Mark; 2]>,
+    /// The local commit time of the row as it was loaded, or 0 if there was none.
+    #[serde(skip)]
+    pub(super) stored: u64,
 }
 
 pub(super) enum Written {
-    Done(Version),
+    /// With the commit time.
+    Done(Mark, u64),
     /// The condition did not hold.
     Outdated,
+    /// A series does not accept the time of the sample.
+    Dropped,
     Refused(Problem),
 }
 
 /// Whether the history has a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Search {
-    Found { deadline: u64 },
+    /// With the commit time.
+    Found(u64),
     NotFound,
     NotRetained,
 }
 
+/// How the turn of a key has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The changes up to these revisions are passed on.
+    Equal([u64; 2]),
+    /// See [`Next::Leave`].
+    Left,
+    /// The key or its object keeps changing.
+    Busy,
+    /// See [`Next::AwaitExpiry`].
+    Expiring,
+}
+
 /// Both clusters, real or simulated. After an error, the outcome of a call is unknown.
 pub(super) trait Clusters {
-    async fn read(&self, side: SyncSide, key: &ObjectKey) -> Result<Version, Problem>;
+    /// Only what differs from `similar` has to cross the link.
+    async fn read(
+        &self,
+        side: SyncSide,
+        key: &ObjectKey,
+        similar: Option<&Value>,
+    ) -> Result<Version, Problem>;
     async fn entries(&self, side: SyncSide, object: &ObjectId) -> Result<Vec<ObjectKey>, Problem>;
-    /// Fails if the side has lost data since the rows were written.
+    /// Fails if the side has lost data since the attempt began.
     async fn confirm(&self, side: SyncSide) -> Result<(), Problem>;
-    async fn write(&self, key: &ObjectKey, step: &Step, rid: Uuid) -> Result<Written, Problem>;
+    /// `replaced` is the value that the condition of the step refers to, if it is known.
+    async fn write(
+        &self,
+        key: &ObjectKey,
+        step: &Step,
+        rid: Uuid,
+        replaced: Option<&Value>,
+    ) -> Result<Written, Problem>;
     async fn search(&self, key: &ObjectKey, step: &Step) -> Result<Search, Problem>;
     async fn load(&self, key: &ObjectKey) -> Result<Row, Problem>;
     async fn save(&self, key: &ObjectKey, row: &Row) -> Result<(), Problem>;
+    /// Removes the row of a key that neither side has at these points.
+    async fn forget(&self, key: &ObjectKey, marks: [Mark; 2]) -> Result<(), Problem>;
     async fn list(&self, key: &ObjectKey, loss: &Loss) -> Result<(), Problem>;
+    /// Returns the rewind of a side, until all keys have had a turn since.
+    fn rewind(&self, side: SyncSide) -> Option<Rewind>;
+    /// Lets other keys of the object take their turns beside this one.
+    fn share(&self, key: &ObjectKey);
+    /// Reserves the object for the rest of the turn. Returns `false` if another key of it is in its turn.
+    fn reserve(&self, object: &ObjectId) -> bool;
+    /// Returns whether both sides keep a sample by their own retention, and the local one may have removed it.
+    fn is_past_retention(&self, key: &ObjectKey, local_ms: u64) -> bool;
+    fn now(&self) -> Uptime;
 }
 
 pub(super) struct Reconciler<'a, C> {
     pub(super) clusters: &'a C,
-    pub(super) prefer: SyncSide,
+    pub(super) rules: Rules,
 }
 
 impl<C: Clusters> Reconciler<'_, C> {
-    /// Like [`Reconciler::settle`], unless the key was equal after the last known change of each side.
-    pub(super) async fn changed(&self, key: &ObjectKey, changes: [Mark; 2]) -> Result<bool, Problem> {
-        let covers = |(settled, change): (Mark, Mark)| {
-            settled.incarnation == change.incarnation && settled.revision >= change.revision
-        };
+    /// Settles a key, unless it was equal after the last known change of each side. `is_written` says on which sides
+    /// the sync has seen it change, instead of finding it there.
+    pub(super) async fn changed(
+        &self,
+        key: &ObjectKey,
+        changes: [Mark; 2],
+        is_written: [bool; 2],
+    ) -> Result<Outcome, Problem> {
         let row = self.clusters.load(key).await?;
-        if row.settled.is_some_and(|settled| settled.into_iter().zip(changes).all(covers)) {
-            return Ok(true);
+        if let Some(settled) = row.settled.filter(|_| self.rewinds(&row) == [None, None])
+            && settled.into_iter().zip(changes).all(|(settled, change)| covers(settled, change))
+        {
+            return Ok(Outcome::Equal(settled.map(|mark| mark.revision)));
         }
-        self.settle(key, row).await
+        // The condition of a new key does not concern the rest of its object.
+        if row.stored == 0 && self.rules.source().is_none_or(|source| !is_written[source.other() as usize]) {
+            self.clusters.share(key);
+        }
+        self.settle(key, row, is_written).await
     }
 
-    /// Returns whether both sides became equal. The keys of one object must not be settled concurrently.
-    async fn settle(&self, key: &ObjectKey, mut row: Row) -> Result<bool, Problem> {
-        let mut agreed = self.recover(key, &row).await?;
-        let (mut versions, mut is_confirmed) = (self.read_both(key).await?, [false; 2]);
-        let mut outcome = Ok(false);
+    async fn settle(&self, key: &ObjectKey, mut row: Row, is_written: [bool; 2]) -> Result<Outcome, Problem> {
+        let (mut agreed, mut versions, mut overruled) = self.inspect(key, &row, is_written).await?;
+        let mut is_confirmed = [false; 2];
+        let mut outcome = Ok(Outcome::Busy);
+        let mut is_rebased = self.rewinds(&row) == [None, None];
         for _ in 0..WRITES {
-            let Some(deletes) = self.judge_delete(key, &agreed, &mut versions).await? else { break };
-            let Some((step, losses)) = plan(&agreed, &versions, self.prefer, deletes) else {
-                let deadlines = versions.each_ref().map(|version| version.deadline);
-                agreed = Agreed { base: Base::of(versions[0].value.as_ref()), deadlines, is_doubtful: false };
-                outcome = Ok(true);
+            let next = match self.judge_delete(key, (&row, &agreed), &mut versions, is_written).await? {
+                Ok(deletes) => {
+                    agreed.times.site = Some(versions[1].changed());
+                    self.plan(&agreed, &versions, deletes)
+                }
+                // The entries still need the row as it was.
+                Err(later) if !is_rebased => return Ok(later),
+                Err(later) => {
+                    outcome = Ok(later);
+                    break;
+                }
+            };
+            for loss in overruled.drain(..) {
+                self.clusters.list(key, &loss).await?;
+            }
+            let Next::Write(step, losses) = next else {
+                outcome = Ok(match next {
+                    Next::Leave => Outcome::Left,
+                    Next::AwaitExpiry => Outcome::Expiring,
+                    _ => Outcome::Equal(versions.each_ref().map(|version| version.changed().revision)),
+                });
                 break;
             };
             let (side, rid) = (step.side, Uuid::new_v4());
@@ -91,15 +163,38 @@ impl<C: Clusters> Reconciler<'_, C> {
             for loss in &losses {
                 self.clusters.list(key, loss).await?;
             }
-            row = Row { agreed: agreed.clone(), pending: Some((step.clone(), rid)), settled: None };
+            row = Row {
+                agreed: agreed.clone(),
+                pending: Some((*step.clone(), rid)),
+                settled: None,
+                stored: u64::MAX,
+            };
             self.clusters.save(key, &row).await?;
-            match self.clusters.write(key, &step, rid).await? {
-                Written::Done(version) => {
-                    (agreed, versions[side as usize]) = (step.applied(version.deadline), version)
+            is_rebased = true;
+            let version = &mut versions[side as usize];
+            match self.clusters.write(key, &step, rid, version.value.as_ref()).await? {
+                Written::Done(mark, time) => {
+                    let stamp = step.stamp_at(time);
+                    agreed = step.applied(stamp);
+                    let revision = step.value.is_some().then_some(mark.revision);
+                    let steps = std::mem::take(&mut version.steps);
+                    *version = Version {
+                        value: step.value,
+                        stamp,
+                        now_ms: unix_ms(time),
+                        steps,
+                        revision,
+                        mark,
+                        is_inherited: false,
+                    };
                 }
                 Written::Outdated => {
-                    (versions[side as usize], is_confirmed[side as usize]) =
-                        (self.clusters.read(side, key).await?, false)
+                    *version = self.clusters.read(side, key, version.value.as_ref()).await?;
+                    is_confirmed[side as usize] = false;
+                }
+                Written::Dropped => {
+                    outcome = Ok(Outcome::Left);
+                    break;
                 }
                 Written::Refused(problem) => {
                     outcome = Err(problem);
@@ -107,82 +202,205 @@ impl<C: Clusters> Reconciler<'_, C> {
                 }
             }
         }
-        let is_settled = matches!(outcome, Ok(true)) && agreed.base != Base::Absent;
-        let last =
-            Row { agreed, pending: None, settled: is_settled.then(|| versions.map(|version| version.mark)) };
-        if last != row {
-            self.clusters.save(key, &last).await?;
+        let settled =
+            matches!(outcome, Ok(Outcome::Equal(_))).then(|| versions.each_ref().map(Version::changed));
+        if settled.is_some() {
+            agreed.adopt(SyncSide::Local, &versions[0]);
+            agreed.set_stamp(SyncSide::Site, versions[1].stamp);
+        }
+        let last = Row { agreed, pending: None, settled, stored: row.stored };
+        match settled.filter(|_| last.agreed.base == Base::Absent) {
+            Some(marks) if row.stored > 0 => self.clusters.forget(key, marks).await?,
+            None if last != row || !is_rebased => self.clusters.save(key, &last).await?,
+            _ => {}
         }
         outcome
     }
 
-    async fn read_both(&self, key: &ObjectKey) -> Result<[Version; 2], Problem> {
-        let site = self.clusters.read(SyncSide::Site, key).await?;
-        Ok([self.clusters.read(SyncSide::Local, key).await?, site])
+    fn plan(&self, agreed: &Agreed, versions: &[Version; 2], deletes: Deletes) -> Next {
+        Facts { agreed, versions, rules: self.rules, now: self.clusters.now() }.plan(deletes)
     }
 
-    /// Returns the agreed state after the pending write. One that is not found is sent again, because it could
+    /// Returns the rewinds that a row does not reflect yet.
+    fn rewinds(&self, row: &Row) -> [Option<Rewind>; 2] {
+        SyncSide::BOTH.map(|side| self.clusters.rewind(side).filter(|rewind| row.stored <= rewind.until))
+    }
+
+    /// Returns the agreed state, both versions, and the changes that a rewind overrules.
+    async fn inspect(
+        &self,
+        key: &ObjectKey,
+        row: &Row,
+        is_written: [bool; 2],
+    ) -> Result<(Agreed, [Version; 2], Vec<Loss>), Problem> {
+        let rewinds = self.rewinds(row);
+        let mut agreed = match &row.pending {
+            Some((step, rid)) if rewinds[step.side as usize].is_none() => {
+                self.recover(key, &row.agreed, step, *rid).await?
+            }
+            Some((step, _)) => self.guess(key, &row.agreed, step).await?,
+            None => row.agreed.clone(),
+        };
+        let local = self.clusters.read(SyncSide::Local, key, None).await?;
+        let similar = if let Base::Object(base) = &agreed.base { Some(base) } else { local.value.as_ref() };
+        let site = self.clusters.read(SyncSide::Site, key, similar).await?;
+        let versions = [local, site];
+        let mut overruled = Vec::new();
+        for (side, rewind) in SyncSide::BOTH.into_iter().zip(rewinds) {
+            let version = &versions[side as usize];
+            let settled = row.settled.map(|marks| marks[side as usize]);
+            match rewind.filter(|_| row.stored > 0 || !is_written[side as usize]) {
+                Some(rewind) => {
+                    let mark = if row.stored == 0 {
+                        rewind.seen(&key.object)
+                    } else {
+                        settled.or_else(|| agreed.times.site.filter(|_| side == SyncSide::Site))
+                    };
+                    let is_included = mark.is_some_and(|mark| rewind.includes(&key.object, mark));
+                    overruled.extend(rewind.rebase(side, is_included, &mut agreed, &versions));
+                }
+                // A row of version 0.3 has a deadline by the wall clock, and no commit time.
+                None if version.value.is_some()
+                    && settled.is_some_and(|mark| covers(mark, version.changed()))
+                    && agreed.stamp(side).written == 0 =>
+                {
+                    agreed.set_stamp(side, version.stamp);
+                }
+                None => {}
+            }
+        }
+        overruled.retain(|loss| self.rules.source() != Some(loss.side));
+        Ok((agreed, versions, overruled))
+    }
+
+    /// Returns the agreed state after a pending write. One that is not found is sent again, because it could
     /// otherwise arrive later.
-    async fn recover(&self, key: &ObjectKey, row: &Row) -> Result<Agreed, Problem> {
-        let Some((step, rid)) = &row.pending else { return Ok(row.agreed.clone()) };
+    async fn recover(
+        &self,
+        key: &ObjectKey,
+        before: &Agreed,
+        step: &Step,
+        rid: Uuid,
+    ) -> Result<Agreed, Problem> {
         let mut search = self.clusters.search(key, step).await?;
         // Without the history, an absent key may have been written and deleted since.
-        if search == Search::NotFound || (search == Search::NotRetained && step.if_revision.is_some()) {
-            search = match self.clusters.write(key, step, *rid).await? {
-                Written::Done(Version { deadline, .. }) => Search::Found { deadline },
-                Written::Outdated | Written::Refused(_) => self.clusters.search(key, step).await?,
+        let is_open =
+            search == Search::NotFound || (search == Search::NotRetained && step.if_revision.is_some());
+        if is_open && self.rules.source() != Some(step.side) {
+            search = match self.clusters.write(key, step, rid, None).await? {
+                Written::Done(_, time) => Search::Found(time),
+                Written::Outdated | Written::Dropped | Written::Refused(_) => {
+                    self.clusters.search(key, step).await?
+                }
             };
         }
-        Ok(match search {
-            Search::Found { deadline } => step.applied(deadline),
-            Search::NotFound => row.agreed.clone(),
-            Search::NotRetained => match self.clusters.read(step.side, key).await? {
-                now if now.value == step.value => step.applied(now.deadline),
-                _ => Agreed { is_doubtful: true, ..row.agreed.clone() },
-            },
+        match search {
+            Search::Found(time) => Ok(step.applied(step.stamp_at(time))),
+            Search::NotFound => Ok(before.clone()),
+            Search::NotRetained => self.guess(key, before, step).await,
+        }
+    }
+
+    /// Like [`Reconciler::recover`], without a history.
+    async fn guess(&self, key: &ObjectKey, before: &Agreed, step: &Step) -> Result<Agreed, Problem> {
+        Ok(match self.clusters.read(step.side, key, step.value.as_ref()).await? {
+            now if now.value == step.value => step.applied(now.stamp),
+            _ => {
+                let mut agreed = Agreed { is_doubtful: true, ..before.clone() };
+                agreed.times.site.take_if(|_| step.side == SyncSide::Site);
+                agreed
+            }
         })
     }
 
     /// The delete of an object's own value takes its entries along. So the entries follow the fate of a value that
-    /// survives, and the value survives with any entry that does. Returns `None` if the object keeps changing.
+    /// survives, and the value survives with any entry that does. Returns an outcome if that cannot be decided yet.
     async fn judge_delete(
         &self,
         key: &ObjectKey,
-        agreed: &Agreed,
+        (row, agreed): (&Row, &Agreed),
         versions: &mut [Version; 2],
-    ) -> Result<Option<Deletes>, Problem> {
-        let undo_if = |survives| Some(if survives { Deletes::Undo } else { Deletes::Follow });
-        let kept = match (&agreed.base, &versions[0].value, &versions[1].value) {
-            (Base::Absent, ..) | (_, None, None) | (_, Some(_), Some(_)) => return Ok(undo_if(false)),
-            (_, Some(_), None) => SyncSide::Local,
-            (_, None, Some(_)) => SyncSide::Site,
+        is_written: [bool; 2],
+    ) -> Result<Result<Deletes, Outcome>, Problem> {
+        let undo_if = |survives| Ok(Ok(if survives { Deletes::Undo } else { Deletes::Follow }));
+        let kept = match (&versions[0].value, &versions[1].value) {
+            (None, None) | (Some(_), Some(_)) => return undo_if(false),
+            (Some(_), None) => SyncSide::Local,
+            (None, Some(_)) => SyncSide::Site,
         };
-        if key.entry.is_some() {
-            let own = ObjectKey { object: key.object.clone(), entry: None };
-            let agreed = self.recover(&own, &self.clusters.load(&own).await?).await?;
-            if agreed.base == Base::Absent {
-                return Ok(undo_if(false));
-            }
-            let next = plan(&agreed, &self.read_both(&own).await?, self.prefer, Deletes::Follow);
-            return Ok(undo_if(
-                next.is_some_and(|(step, _)| step.side != kept && step.if_revision.is_none()),
-            ));
+        if kept == SyncSide::Site
+            && agreed.base != Base::Absent
+            && self.clusters.is_past_retention(key, versions[0].now_ms)
+        {
+            return Ok(Err(Outcome::Left));
+        }
+        let is_follower = self.rules.source() == Some(kept.other());
+        // A key that the source never had may be one that it has lost.
+        let is_new = agreed.base == Base::Absent && !(is_follower && is_written[kept as usize]);
+        if is_new && (is_follower || row.agreed.base == Base::Absent || key.entry.is_some()) {
+            return undo_if(true);
+        } else if !self.clusters.reserve(&key.object) {
+            return Ok(Err(Outcome::Busy));
+        } else if key.entry.is_some() {
+            return self.fate_of_own_value(&key.object, kept).await;
+        } else if is_follower && !matches!(self.plan(agreed, versions, Deletes::Follow), Next::Write(..)) {
+            return undo_if(false);
         }
         let entries = self.clusters.entries(kept, &key.object).await?;
         if entries.is_empty() {
-            return Ok(undo_if(false));
+            return undo_if(false);
         }
         for entry in &entries {
-            if !Box::pin(self.settle(entry, self.clusters.load(entry).await?)).await? {
-                return Ok(None);
+            let row = self.clusters.load(entry).await?;
+            if let later @ (Outcome::Busy | Outcome::Expiring) =
+                Box::pin(self.settle(entry, row, [is_follower; 2])).await?
+            {
+                return Ok(Err(later));
             }
         }
         // Read before the list, so that the condition of the delete covers an entry that is added later.
-        versions[kept as usize] = self.clusters.read(kept, key).await?;
-        let survives = !self.clusters.entries(kept, &key.object).await?.is_empty();
+        versions[kept as usize] =
+            self.clusters.read(kept, key, versions[kept as usize].value.as_ref()).await?;
+        let remaining = self.clusters.entries(kept, &key.object).await?;
         self.clusters.confirm(kept).await?;
-        Ok(undo_if(survives))
+        if is_follower {
+            // The entries that the source still has are copied again.
+            for entry in remaining {
+                let value = self.clusters.read(kept, &entry, None).await?.value;
+                self.clusters.list(&entry, &Loss { side: kept, member: String::new(), value }).await?;
+            }
+            return undo_if(false);
+        }
+        undo_if(!remaining.is_empty())
     }
+
+    async fn fate_of_own_value(
+        &self,
+        object: &ObjectId,
+        kept: SyncSide,
+    ) -> Result<Result<Deletes, Outcome>, Problem> {
+        let own = ObjectKey { object: object.clone(), entry: None };
+        let row = self.clusters.load(&own).await?;
+        if row.stored == 0 {
+            return Ok(Ok(Deletes::Follow));
+        }
+        let (agreed, versions, _) = self.inspect(&own, &row, [false; 2]).await?;
+        let was_agreed =
+            agreed.base != Base::Absent || (row.pending.is_none() && row.agreed.base != Base::Absent);
+        if !was_agreed || versions[kept.other() as usize].value.is_some() {
+            return Ok(Ok(Deletes::Follow));
+        }
+        Ok(match self.plan(&agreed, &versions, Deletes::Follow) {
+            Next::AwaitExpiry => Err(Outcome::Expiring),
+            Next::Write(step, _) if step.side != kept => Ok(Deletes::Undo),
+            Next::Leave => Ok(Deletes::Undo),
+            Next::Write(..) | Next::Equal => Ok(Deletes::Follow),
+        })
+    }
+}
+
+fn covers(settled: Mark, change: Mark) -> bool {
+    settled.incarnation == change.incarnation && settled.revision >= change.revision
 }
 
 #[cfg(test)]

@@ -1,83 +1,82 @@
 //! What a sync stores in the local cluster. `docs/internals/formats/sync.md` describes it.
 
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
 
-use odgm_shard_client::{Consistency, Found, GridClient, Identity, Lister, Put};
+use odgm_shard_client::{Consistency, Found, GridClient, Lister, Put};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_server::codec;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::reconcile::Row;
+use super::record::Record;
+use super::version::Times;
 use crate::problem::{At, Problem, Retry, Side};
 use crate::stored::SYNC_STATE;
 use crate::subset::Subset;
 
-const ROW_FORMAT: u8 = 1;
+/// The formats of a row without and with its [`Times`].
+const UNTIMED_ROW: u8 = 1;
+const TIMED_ROW: u8 = 2;
 
 pub(super) fn collection() -> CollectionName {
     CollectionName::parse(SYNC_STATE).expect("the name is valid")
 }
 
-/// Whose data the rows describe, and which changes they include.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Record {
-    /// The origin of the collection of this record, which a restore changes.
-    pub(super) origin: Option<String>,
-    /// The local side and the site.
-    pub(super) sides: [Followed; 2],
-    /// The keys with changes before the positions that are not equal yet.
-    pub(super) unsettled: Vec<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Followed {
-    cluster: Option<String>,
-    origin: Option<String>,
-    pub(super) lineage: Option<String>,
-    incarnation: String,
-    /// The next revision of each partition; 0 if it has to be listed.
-    pub(super) positions: Vec<u64>,
-}
-
-impl Followed {
-    /// Returns whether a collection still has everything that it had.
-    pub(super) fn is_continued_by(&self, now: &Identity) -> bool {
-        (&self.cluster, &self.origin) == (&now.cluster, &now.origin) && !now.diverged
-    }
-
-    /// Keeps the positions unless the collection was repartitioned.
-    pub(super) fn update(&mut self, now: &Identity) {
-        let Identity { meta, cluster, origin, lineage, .. } = now.clone();
-        let mut positions =
-            if self.incarnation == meta.incarnation { self.positions.clone() } else { Vec::new() };
-        positions.resize(meta.partitions.max(1) as usize, 0);
-        *self = Followed { cluster, origin, lineage, incarnation: meta.incarnation, positions };
-    }
-}
-
 pub(super) struct State {
     pub(super) client: GridClient,
     pub(super) subset: Subset,
+    /// Whether the local cluster can no longer return to version 0.3.
+    pub(super) is_upgraded: bool,
+    /// The record that this attempt has stored last, and its revision.
+    record: RefCell<Record>,
+    revision: Cell<u64>,
+    storing: tokio::sync::Mutex<()>,
 }
 
 impl State {
-    /// Returns `None` if the record is missing or unreadable.
-    pub(super) async fn record(&self) -> Result<Option<Record>, Problem> {
-        Ok(self.find("").await?.and_then(|found| serde_json::from_slice(&found.value).ok()))
+    pub(super) fn new(client: &GridClient, subset: &Subset) -> Self {
+        State {
+            client: client.clone(),
+            subset: subset.clone(),
+            is_upgraded: false,
+            record: RefCell::default(),
+            revision: Cell::new(0),
+            storing: tokio::sync::Mutex::default(),
+        }
     }
 
-    pub(super) async fn store(&self, record: &Record) -> Result<(), Problem> {
-        self.put(
-            "",
-            Put { encoding: "application/json".into(), ..Put::value(serde_json::json!(record).to_string()) },
-        )
-        .await
+    /// Returns `None` if the record is missing or unreadable.
+    pub(super) async fn read_record(&self) -> Result<Option<Record>, Problem> {
+        Ok(self.find("").await?.and_then(|found| Record::decode(&found.value)))
+    }
+
+    pub(super) fn record(&self) -> Ref<'_, Record> {
+        self.record.borrow()
+    }
+
+    /// Changes the record, and stores it unless it stays the same.
+    pub(super) async fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), Problem> {
+        let _storing = self.storing.lock().await;
+        let mut record = self.record().clone();
+        change(&mut record);
+        if record != *self.record() {
+            let put = Put { encoding: "application/json".into(), ..Put::value(record.encode()) };
+            let done =
+                self.client.put(&collection(), &self.subset.key(""), put, None).await.at(Side::Local)?;
+            self.revision.set(done.revision);
+            self.record.replace(record);
+        }
+        Ok(())
+    }
+
+    /// Returns whether no other sync has run since this attempt began. Each stores the record at its start.
+    pub(super) async fn is_undisturbed(&self) -> Result<bool, Problem> {
+        Ok(self.find("").await?.is_some_and(|found| found.revision == self.revision.get()))
     }
 
     /// Forgets what both sides agreed on, so that they are united.
     pub(super) async fn reset(&self) -> Result<(), Problem> {
-        self.delete("").await?;
         self.delete(".base").await
     }
 
@@ -86,40 +85,63 @@ impl State {
     }
 
     pub(super) async fn save(&self, key: &ObjectKey, row: &Row) -> Result<(), Problem> {
-        if *row == Row::default() {
-            return self.delete(&row_of(key)).await;
-        }
+        let times =
+            [row.agreed.times, row.pending.as_ref().map(|(step, _)| step.then.times).unwrap_or_default()];
+        let mut bytes = bytes::Bytes::from(match self.is_upgraded {
+            true => codec::encode_versioned(TIMED_ROW, &(key.to_string(), row, times)),
+            false => codec::encode_versioned(UNTIMED_ROW, &(key.to_string(), row)),
+        });
         // A row can contain a value of the maximum size, and an attachment has a limit of its own.
-        let mut bytes = bytes::Bytes::from(codec::encode_versioned(ROW_FORMAT, &(key.to_string(), row)));
         let attachment = Some(bytes.split_off(bytes.len() / 2));
         self.put(&row_of(key), Put { attachment, ..Put::value(bytes) }).await
     }
 
-    /// Returns the keys that have a row.
-    pub(super) async fn keys(&self) -> Result<BTreeSet<ObjectKey>, Problem> {
-        let (mut rows, mut keys) = (self.rows()?, BTreeSet::new());
+    pub(super) async fn forget(&self, key: &ObjectKey) -> Result<(), Problem> {
+        self.delete(&row_of(key)).await
+    }
+
+    /// Returns the keys that have a row, and the commit time of the newest row.
+    pub(super) async fn keys(&self) -> Result<(BTreeSet<ObjectKey>, u64), Problem> {
+        let mut rows = self.entries("base")?;
+        let mut keys = BTreeSet::new();
+        let mut newest = 0;
         while let Some(page) = rows.next_page().await.at(Side::Local)? {
             for listed in page.objects {
-                keys.insert(self.decode(&listed.found)?.0);
+                let (key, row) = self.decode(&listed.found)?;
+                keys.insert(key);
+                newest = row.stored.max(newest);
             }
         }
-        Ok(keys)
+        Ok((keys, newest))
     }
 
     pub(super) async fn count(&self) -> Result<u64, Problem> {
-        Ok(self.rows()?.totals().await.at(Side::Local)?.count)
+        Ok(self.entries("base")?.totals().await.at(Side::Local)?.count)
     }
 
-    fn rows(&self) -> Result<Lister<'static>, Problem> {
-        Ok(self.client.collection(SYNC_STATE).at(Side::Local)?.list(&format!("{}.base/*", self.subset.id())))
+    pub(super) async fn count_conflicts(&self) -> Result<u64, Problem> {
+        Ok(self.entries("conflicts")?.totals().await.at(Side::Local)?.count)
+    }
+
+    fn entries(&self, object: &str) -> Result<Lister<'static>, Problem> {
+        Ok(self
+            .client
+            .collection(SYNC_STATE)
+            .at(Side::Local)?
+            .list(&format!("{}.{object}/*", self.subset.id())))
     }
 
     fn decode(&self, found: &Found) -> Result<(ObjectKey, Row), Problem> {
-        let decoded = codec::decode_versioned::<(String, Row)>(
-            ROW_FORMAT,
-            &[&found.value[..], &found.attachment].concat(),
-        );
-        decoded.and_then(|(key, row)| Some((key.parse().ok()?, row))).ok_or_else(|| {
+        let bytes = [&found.value[..], &found.attachment].concat();
+        let untimed =
+            || codec::decode_versioned(UNTIMED_ROW, &bytes).map(|(key, row)| (key, row, Default::default()));
+        let complete = |(key, mut row, times): (String, Row, [Times; 2])| {
+            row.agreed.times = times[0];
+            row.pending.iter_mut().for_each(|(step, _)| step.then.times = times[1]);
+            row.stored = found.timestamp?.time;
+            Some((key.parse().ok()?, row))
+        };
+        codec::decode_versioned(TIMED_ROW, &bytes).or_else(untimed).and_then(complete).ok_or_else(|| {
             let message = format!(
                 "the state of the sync is unreadable; delete {SYNC_STATE}/{} to unite both sides",
                 self.subset.id()

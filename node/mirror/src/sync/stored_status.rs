@@ -5,20 +5,21 @@ use std::time::{Duration, Instant};
 use odgm_shard_client::Put;
 
 use super::state::State;
+use crate::driver::Driver;
 use crate::problem::Problem;
-use crate::status::{Status, now_unix_ms};
+use crate::status::now_unix_ms;
 use crate::stored::{STATUS_SUFFIX, Source, StoredStatus};
 
 /// Interval at which the status is checked, which is also the timeout of the last write.
 const CHECK: Duration = Duration::from_secs(1);
-/// Interval at which it is stored while the state stays the same.
+/// Interval at which it is stored while the state stays the same, for a node that has no [board](crate::board).
 const REPEAT: Duration = Duration::from_secs(60);
 
 /// Runs an attempt, and stores the status during and after it. A failure to store it does not affect the sync.
 pub(super) async fn during(
     attempt: impl Future<Output = Result<(), Problem>>,
     state: &State,
-    status: &Status,
+    Driver { status, presence, .. }: &Driver,
     site: &str,
 ) -> Result<(), Problem> {
     let store = async || {
@@ -38,7 +39,7 @@ pub(super) async fn during(
         loop {
             tokio::time::sleep(CHECK).await;
             let now = Some(status.summary().state);
-            if now != last.0 || last.1.elapsed() >= REPEAT {
+            if now != last.0 || (last.1.elapsed() >= REPEAT && !presence.is_heard()) {
                 store().await;
                 last = (now, Instant::now());
             }

@@ -26,6 +26,7 @@ from ._session import File
 from ._values import Duration, Json, Value
 from ._waiting import is_blocking, run
 
+_SYNC_WAIT = 5.0
 _ADMIN_ATTEMPT_TIMEOUT = 10.0
 """Some administrative requests reply only after the nodes have applied the change, which takes seconds."""
 
@@ -175,6 +176,19 @@ class Grid:
             attempt_timeout=max(client.attempt_timeout, _ADMIN_ATTEMPT_TIMEOUT),
         )
         return json.loads(reply.samples[0].payload.to_bytes())
+
+    async def synced(self, collection: str, objects: str = "", *, wait: float | None = None) -> bool:
+        """Returns whether this robot and its site have exchanged all changes from before the call.
+
+        `objects` is a prefix of ids. With `wait`, waits up to that many seconds, at most an hour. Otherwise returns at
+        once while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
+        """
+        client = self._client
+        key = f"{client.root}/@sync/{'/'.join(map(_encode.name, [collection, objects] if objects else [collection]))}"
+        request = Request({"wait": f"{max(round(wait * 1000), 1)}ms" if wait else None})
+        timeout = client.timeout + (wait or _SYNC_WAIT)
+        reply = await client.ask(key, request, timeout=timeout, attempt_timeout=timeout, takes_turn=False)
+        return bool(json.loads(reply.samples[0].payload.to_bytes())["synced"])
 
     async def close(self) -> None:
         """Releases the locks, ends the watches and caches, and closes the session. Runs at exit if it is omitted."""

@@ -48,6 +48,7 @@ const EXAMPLES: &[&str] = &[
     "mirror robots --to cloud",
     "mirror telemetry --to site --objects robot7: --keep-deleted",
     "sync twins --with site --objects robot7:",
+    "sync twins --wait 30s",
     "sync --conflicts",
     "fleet",
     "fleet list -o json",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use odgm_node_daemon::config::{Period, SyncSide, id_prefix};
+use odgm_node_daemon::config::{Period, SyncDirection, SyncSide, id_prefix};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::contexts::{self, Context};
@@ -22,7 +22,7 @@ pub struct Mirror {
     /// The name of the collection in the target cluster. By default the same name.
     #[arg(long = "as", value_parser = collection, value_name = "NAME")]
     pub name: Option<CollectionName>,
-    /// Read, compare and delete only the objects whose ids begin with this prefix.
+    /// Read, compare and delete only the objects whose ids begin with this prefix. End it with a separator, as in robot7:, because robot7 includes robot70.
     #[arg(long, value_parser = id_prefix, value_name = "PREFIX", conflicts_with = "standby")]
     pub objects: Option<String>,
     /// Keep in the target what is deleted or expires in the source.
@@ -67,6 +67,9 @@ impl Mirror {
     }
 }
 
+/// The options with which `odgm sync` only asks the local cluster.
+const QUESTIONS: [&str; 3] = ["conflicts", "status", "wait"];
+
 /// `odgm sync`.
 #[derive(Debug, Args)]
 pub struct SyncArguments {
@@ -74,20 +77,29 @@ pub struct SyncArguments {
     #[arg(value_parser = collection, required_unless_present = "conflicts")]
     pub collection: Option<CollectionName>,
     /// The context of the site, in ~/.config/odgm/contexts.yaml.
-    #[arg(long, value_name = "CONTEXT", required_unless_present = "conflicts")]
+    #[arg(long, value_name = "CONTEXT", required_unless_present_any = QUESTIONS)]
     pub with: Option<String>,
-    /// The prefix of the ids to keep equal.
-    #[arg(long, value_parser = id_prefix, value_name = "PREFIX", required_unless_present = "conflicts")]
+    /// The prefix of the ids to keep equal. End it with a separator, as in robot7:, because robot7 includes robot70.
+    #[arg(long, value_parser = id_prefix, value_name = "PREFIX", required_unless_present_any = QUESTIONS)]
     pub objects: Option<String>,
-    /// The side that wins a conflict.
+    /// The side that wins a conflict if both directions are synced.
     #[arg(long, value_enum, default_value_t, value_name = "SIDE")]
     pub prefer: SyncSide,
+    /// Which changes are passed on.
+    #[arg(long, value_enum, default_value_t)]
+    pub direction: SyncDirection,
     /// Exit when both sides have all changes from before the start.
     #[arg(long)]
     pub once: bool,
     /// List the values that lost a conflict in the last 30 days, and exit.
     #[arg(long, conflicts_with = "once")]
     pub conflicts: bool,
+    /// Ask the running syncs and configured mirrors whether they have passed on all changes so far. Exit with 1 if not.
+    #[arg(long, conflicts_with_all = ["once", "conflicts", "with"])]
+    pub status: bool,
+    /// Like --status, but wait this long for them.
+    #[arg(long, value_parser = period, value_name = "DURATION", conflicts_with_all = ["once", "conflicts", "with"])]
+    pub wait: Option<Duration>,
     /// How long the lock of this sync outlives the program if it is killed.
     #[arg(long, default_value = "20s", value_parser = lock_ttl, value_name = "DURATION")]
     pub lock_ttl: Duration,

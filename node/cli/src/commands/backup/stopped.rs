@@ -8,8 +8,11 @@ use anyhow::Context;
 use odgm_node_daemon::health::availability::listed;
 use odgm_node_daemon::stopped::{Holding, StoppedNode};
 use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::model::clock::deadline_after;
+use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::{CollectionName, Value};
 use odgm_shard_server::cluster::CollectionRecord;
+use odgm_shard_server::shard::Retention;
 use odgm_shard_server::state::Selection;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -63,15 +66,22 @@ fn copy_node(
     let (mut sections, bar) = (Vec::new(), progress::bar("backing up", Some(keys), Unit::Items));
     for collection in collections {
         let name = &collection.spec.name;
+        let series = Retention::new(&collection.capture, None);
         for partition in 0..collection.spec.partitions {
             let mut section = writer.section(name, partition);
             let holding = node.read(collection, partition as usize, |view| {
+                let steps = view.steps()?;
                 for row in view.list(&Selection::all(), None) {
                     anyhow::ensure!(!stop.is_cancelled(), "interrupted");
                     let (key, record) = row.with_context(|| format!("failed to read {name}/{partition}"))?;
                     if record.value.encoding != Value::NONE_ENCODING {
-                        let write =
-                            Write { key, value: Some(record.value), expiry_ms: record.expires_unix_ms };
+                        let retained = series.as_ref().and_then(|series| series.expires_unix_ms(&key));
+                        let expiry_ms = retained.unwrap_or_else(|| match record.expires_unix_ms {
+                            0 => 0,
+                            stored if Mark::decode(&key, stored).is_some() => 0,
+                            stored => deadline_after(&steps, record.time, stored),
+                        });
+                        let write = Write { key, value: Some(record.value), expiry_ms };
                         section.add(write).context(WRITE_FAILED)?;
                         bar.inc(1);
                     }

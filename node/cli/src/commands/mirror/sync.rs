@@ -2,15 +2,15 @@
 
 use std::time::Instant;
 
-use odgm_node_mirror::driver::{Driver, with_sessions};
+use odgm_node_mirror::driver::{Driver, close, with_sessions};
 use odgm_node_mirror::problem::Side;
 use odgm_node_mirror::stored::SYNC_STATE;
-use odgm_node_mirror::sync::Job;
+use odgm_node_mirror::sync::{Job, Rules};
 use odgm_shard_client::GridClient;
 use serde_json::json;
 
 use super::attempts::{self, connect};
-use super::conflicts;
+use super::{conflicts, synced};
 use crate::commands::arguments::{Common, SyncArguments};
 use crate::commands::progress::{self, Stream, counted};
 use crate::commands::session;
@@ -23,17 +23,47 @@ pub(in crate::commands) async fn run(common: &Common, arguments: SyncArguments) 
         })
         .await;
     };
+    if arguments.status || arguments.wait.is_some() {
+        return session::run(common, async |client| {
+            synced::print(client, common.output, collection, &arguments).await
+        })
+        .await;
+    }
     if collection.as_str() == SYNC_STATE {
         return Err(Failure::Usage(format!("collection {SYNC_STATE} stores the state of the syncs")));
     }
     let started = Instant::now();
     let site = Common::of_context(arguments.site_context().map_err(Failure::Usage)?, common.timeout);
     let open = async || tokio::join!(connect(common, Side::Local), connect(&site, Side::Site));
-    let SyncArguments { prefer, once, interval, lock_ttl, .. } = arguments;
+    let SyncArguments { prefer, direction, once, interval, lock_ttl, .. } = arguments;
     let driver = Driver { once, interval, lock_ttl, ..Driver::default() };
-    let job = Job::new(collection, arguments.objects.as_deref(), prefer, &driver, arguments.with.clone());
+    let job = Job::new(
+        collection,
+        arguments.objects.as_deref(),
+        Rules { prefer, direction },
+        &driver,
+        arguments.with.clone(),
+    );
     let attempt = async |local: &GridClient, site: &GridClient| job.attempt(local, site).await;
-    attempts::run(&driver, common.output, async || with_sessions(open().await, &attempt).await).await?;
+    // The sessions of an attempt exist only while the site is reachable.
+    let mut attending = None;
+    let attend = async {
+        loop {
+            if let Ok(local) = connect(common, Side::Local).await {
+                job.attend(attending.insert(local)).await;
+            }
+            tokio::time::sleep(odgm_node_mirror::board::INTERVAL).await;
+        }
+    };
+    let ended = tokio::select! {
+        ended = Box::pin(attempts::run(&driver, common.output, async || with_sessions(open().await, &attempt).await)) => ended,
+        never = Box::pin(attend) => never,
+    };
+    if let Some(local) = attending {
+        job.leave(&local).await;
+        close(local).await;
+    }
+    ended?;
     let summary = driver.status.summary();
     let text = format!(
         "{} {collection} with {}: {}, {} and {}",

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
-use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::model::Ancestor;
+use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Cause, Code, Plane, Refusal};
 use odgm_transport::session::Call;
 use serde_json::{Value, json};
@@ -173,11 +174,31 @@ impl Target {
     }
 
     /// Applies the description, and opens the collection to clients.
-    pub(super) async fn open(&self, client: &GridClient) -> Result<(), Failure> {
+    pub(super) async fn open(&self, client: &GridClient, backup: &Backup) -> Result<(), Failure> {
         // A collection that existed keeps these.
         let update = self.description.without(&["replicas", "storage", "partition_by"]);
-        self.administer(client, "restored", Some(&self.id), update).await?;
+        let ancestor = self.ancestor(backup).map(|ancestor| json!(ancestor).to_string());
+        let parameters = Vec::from_iter(
+            [("id", &*self.id)].into_iter().chain(ancestor.as_deref().map(|json| ("with", json))),
+        );
+        client.admin(&self.path(), Some("restored"), &parameters, Some(update.to_string().into())).await?;
         self.await_partitions(client, false).await
+    }
+
+    /// Describes what the backup has of its source, so that syncs can tell its values from later ones.
+    fn ancestor(&self, Backup { header, sections, .. }: &Backup) -> Option<Ancestor> {
+        let source = header.sources.get(&self.source).filter(|_| header.lost.is_empty())?;
+        let mut sections =
+            Vec::from_iter(sections.iter().filter(|section| section.collection == self.source));
+        sections.sort_by_key(|section| section.partition);
+        let partitioner =
+            self.description.others.get("partition_by").cloned().map(serde_json::from_value::<Partitioner>);
+        Some(Ancestor {
+            origin: source.origin.clone(),
+            incarnation: source.incarnation.clone(),
+            hash: partitioner.transpose().ok()?.unwrap_or_default().hash(),
+            revisions: sections.iter().map(|section| section.revision).collect(),
+        })
     }
 
     async fn administer(

@@ -4,6 +4,9 @@
 //! may query `odgm/users/**`, but not `odgm/**`. No wildcard matches a chunk that starts with `@`, so each
 //! plane needs its own keys.
 
+use odgm_node_mirror::board::NOTICE;
+use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
+
 use super::captured::CapturedKeys;
 use crate::config::access::ALL;
 use crate::config::{Grant, Permission};
@@ -86,6 +89,7 @@ impl Keys {
                     // publishers.
                     let history: Vec<_> = events.iter().map(|key| format!("{key}/@adv/**")).collect();
                     self.asked.extend(events.iter().chain(&history).cloned());
+                    self.watched.extend(events.iter().map(|key| format!("{key}{KEY_ONLY}")));
                     self.watched.extend(events.into_iter().chain(history.iter().cloned()));
                     self.seen.extend(history);
                     self.served.extend([whole(&plane("@ev")), format!("{}/@adv/**", whole(&plane("@ev")))]);
@@ -97,12 +101,19 @@ impl Keys {
                 }
             }
         }
-        // Whoever can sync or mirror objects may report that. The reply contains nothing.
+        let prefixes = |head: &str| {
+            let prefixed =
+                grant.objects.iter().map(|prefix| format!("{root}/{head}/{collection}/{prefix}$*"));
+            Vec::from_iter(prefixed.chain(grant.objects.is_empty().then(|| whole(&plane(head)))))
+        };
+        // Whoever can sync or mirror objects may report that, and may ask whether they are synced.
         if grant.allow.iter().any(|permission| matches!(permission, Permission::Read | Permission::Write)) {
-            let fleet = plane("@fleet");
-            self.asked.extend(grant.objects.is_empty().then(|| whole(&fleet)));
-            self.asked.extend(grant.objects.iter().map(|prefix| format!("{fleet}/{collection}/{prefix}$*")));
-            self.served.push(plane("@fleet/**"));
+            self.asked.extend(prefixes("@fleet").into_iter().chain(prefixes("@sync")));
+            self.served.extend([plane("@fleet/**"), plane("@sync/**")]);
+        }
+        if grant.allow.contains(&Permission::Write) {
+            self.asked.extend(prefixes("@sync").into_iter().map(|key| key + NOTICE));
+            self.served.push(plane("@sync/**") + NOTICE);
         }
         // Any permission on a collection also allows reading its partitioning and seeing which nodes and
         // shards are live.
@@ -135,6 +146,9 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@admin/**",
         "@cluster/**",
         "@fleet/**",
+        "@ev/**/@key",
+        "@sync/**",
+        "@sync/**/@notice",
     ];
     planes
         .iter()

@@ -15,7 +15,14 @@ pub(super) fn set_from_snapshot(node: &NodeSnapshot) {
         let limits = &collection.record.spec.limits;
         let quotas = [
             ("objects", limits.objects),
-            ("bytes", limits.bytes.map(Size::bytes)),
+            // A series that drops its oldest samples is always at its limit.
+            (
+                "bytes",
+                limits
+                    .bytes
+                    .map(Size::bytes)
+                    .filter(|_| !collection.record.capture.iter().any(|it| it.drop_oldest)),
+            ),
             ("writes_per_second", limits.writes_per_second),
         ];
         for (resource, limit) in quotas.into_iter().filter_map(|(resource, limit)| Some((resource, limit?))) {

@@ -40,6 +40,11 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         "collection, objects",
         "Time since a configured sync last found both sides equal, or since it started",
     ),
+    (
+        "odgm_outgoing_mirror_lag_seconds",
+        "collection, objects, target",
+        "Lag of a configured mirror, or the time since it started",
+    ),
     ("odgm_sync_conflicts_total", "collection, objects", "Changes that lost a conflict in a configured sync"),
     ("odgm_capture_stored_total", "collection", "Captured samples that were stored"),
     ("odgm_capture_dropped_total", "collection, reason", "Captured samples that were not stored, by reason"),

@@ -1,302 +1,202 @@
-//! Runs the reconciler on a model of two clusters. Between any two of its calls, clients write, a delayed write
-//! arrives, a side loses its data, or the sync is killed.
+//! Runs the reconciler on a model of a site and its robots. Between any two of its calls, clients write, a delayed write
+//! arrives, a clock goes wrong, a side is replaced, or the sync is killed.
+
+mod cluster;
+mod robot;
+mod world;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use futures_util::FutureExt;
-use odgm_shard_protocol::object::Value;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 
-use super::*;
-use crate::problem::{Retry, Side};
+use self::robot::Robot;
+use self::world::Clients::{Mergers, Owners, Readers, Rivals};
+use self::world::Fault::{BlindToExpiry, Forgetful, Losses, Promotion, Restore, RobotClocks, SiteClock};
+use self::world::{Clients, Fault, KEYS, SITE, Setup, World};
+use crate::sync::plan::EXPIRY_GAP_MS;
+use crate::sync::side::{SyncDirection, SyncSide};
 
-/// The keys of one object.
-const KEYS: [&str; 3] = ["robot", "robot/arm", "robot/leg"];
-const MEMBERS: [&str; 2] = ["a", "b"];
-
-type Members = BTreeMap<String, u64>;
-
-#[derive(Clone, Copy, PartialEq)]
-enum Clients {
-    /// Each side switches a member of its own between two numbers, so nothing conflicts.
-    Owners,
-    /// Both sides write unique numbers anywhere, and delete.
-    Rivals,
-    /// Histories and whole sides are lost too.
-    RivalsWithLosses,
-}
-
-#[derive(Default)]
-struct Cluster {
-    values: BTreeMap<ObjectKey, Value>,
-    /// The change with revision 1 comes first.
-    history: Vec<(ObjectKey, Option<Value>)>,
-    compacted: u64,
-    requests: BTreeSet<Uuid>,
-    was_wiped: bool,
-}
-
-impl Cluster {
-    fn version(&self, key: &ObjectKey) -> Version {
-        let (value, revision) = (self.values.get(key).cloned(), self.history.len() as u64);
-        Version {
-            revision: value.is_some().then_some(revision),
-            value,
-            mark: Mark { revision, ..Mark::default() },
-            ..Version::default()
-        }
-    }
-
-    fn set(&mut self, key: &ObjectKey, value: Option<Value>) {
-        let is_hit =
-            |other: &ObjectKey, _: &mut Value| value.is_none() && (other == key || key.entry.is_none());
-        self.history.extend(self.values.extract_if(.., is_hit).map(|(key, _)| (key, None)));
-        if let Some(value) = value {
-            self.history.push((key.clone(), Some(value.clone())));
-            self.values.insert(key.clone(), value);
-        }
-    }
-
-    fn write(&mut self, key: &ObjectKey, step: &Step) -> Written {
-        if self.version(key).revision != step.if_revision {
-            return Written::Outdated;
-        }
-        self.set(key, step.value.clone());
-        Written::Done(self.version(key))
-    }
-
-    fn members(&self, key: &ObjectKey) -> Members {
-        self.values.get(key).map(|value| serde_json::from_slice(&value.payload).unwrap()).unwrap_or_default()
-    }
-
-    fn numbers(&self) -> BTreeSet<u64> {
-        self.values.keys().flat_map(|key| self.members(key).into_values()).collect()
-    }
-}
-
-struct World {
-    random: StdRng,
-    clients: Clients,
-    is_calm: bool,
-    sides: [Cluster; 2],
-    rows: BTreeMap<ObjectKey, Row>,
-    delayed: Vec<(ObjectKey, Step, Uuid)>,
-    listed: Vec<(ObjectKey, Loss)>,
-    /// The last number that a rival wrote.
-    last: u64,
-    /// The numbers that a client replaced or deleted, and those that were only on a side that was wiped.
-    superseded: BTreeSet<u64>,
-    wiped: BTreeSet<u64>,
-    /// What the owners wrote last.
-    owned: BTreeMap<ObjectKey, Members>,
-}
-
-impl World {
-    fn disturb(&mut self) -> Result<(), Problem> {
-        let (side, has_losses) = (self.random.random_range(0..2), self.clients == Clients::RivalsWithLosses);
-        match self.random.random_range(0..400) {
-            _ if self.is_calm => {}
-            0..24 => self.client(side),
-            24..32 => self.deliver(),
-            32..44 => return Err(killed()),
-            44..52 if has_losses => self.sides[side].compacted = self.sides[side].history.len() as u64,
-            52 if has_losses => {
-                self.wiped.extend(&self.sides[side].numbers() - &self.sides[1 - side].numbers());
-                self.sides[side] = Cluster { was_wiped: true, ..Cluster::default() };
-                self.delayed.clear();
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn deliver(&mut self) {
-        if let Some((key, step, rid)) = self.delayed.pop()
-            && self.sides[step.side as usize].requests.insert(rid)
-        {
-            self.sides[step.side as usize].write(&key, &step);
-        }
-    }
-
-    fn client(&mut self, side: usize) {
-        let (key, cluster) = (KEYS[self.random.random_range(0..3)].parse().unwrap(), &mut self.sides[side]);
-        let (before, mut members) = (cluster.numbers(), cluster.members(&key));
-        let (member, choice) = (MEMBERS[self.random.random_range(0..2)], self.random.random_range(0..6));
-        match (self.clients, choice) {
-            (Clients::Owners, _) => {
-                members.insert(MEMBERS[side].into(), choice % 2);
-                self.owned.entry(key.clone()).or_default().insert(MEMBERS[side].into(), choice % 2);
-            }
-            (_, 0) => members.clear(),
-            (_, 1) => drop(members.remove(member)),
-            _ => {
-                self.last += 1;
-                members.insert(member.into(), self.last);
+/// Returns the world after the writes have stopped, and the syncs have had time to catch up.
+fn run(seed: u64, setup: Setup) -> World {
+    let world = RefCell::new(World::new(StdRng::seed_from_u64(seed), setup));
+    let mut robots = Vec::from_iter((1..=setup.robots).map(|own| Robot::new(&world, own)));
+    for turn in 0..45 {
+        world.borrow_mut().is_calm = turn >= 30;
+        (0..5).for_each(|_| drop(world.borrow_mut().disturb()));
+        if turn == 33 {
+            world.borrow_mut().pass(EXPIRY_GAP_MS, None);
+            while !world.borrow().delayed.is_empty() {
+                world.borrow_mut().deliver();
             }
         }
-        let payload = serde_json::to_vec(&members).unwrap().into();
-        cluster.set(&key, (!members.is_empty()).then(|| Value { payload, ..Value::default() }));
-        self.superseded.extend(&before - &cluster.numbers());
-    }
-}
-
-fn killed() -> Problem {
-    Side::Local.problem(Retry::Always, "killed")
-}
-
-struct Model(RefCell<World>);
-
-impl Model {
-    fn call<T>(&self, call: impl FnOnce(&mut World) -> T) -> Result<T, Problem> {
-        let world = &mut *self.0.borrow_mut();
-        let result = call(world);
-        world.disturb().map(|()| result)
-    }
-}
-
-impl Clusters for Model {
-    async fn read(&self, side: SyncSide, key: &ObjectKey) -> Result<Version, Problem> {
-        self.call(|world| world.sides[side as usize].version(key))
-    }
-
-    async fn entries(&self, side: SyncSide, _: &ObjectId) -> Result<Vec<ObjectKey>, Problem> {
-        self.call(|world| {
-            world.sides[side as usize].values.keys().filter(|key| key.entry.is_some()).cloned().collect()
-        })
-    }
-
-    async fn confirm(&self, side: SyncSide) -> Result<(), Problem> {
-        self.call(|world| if world.sides[side as usize].was_wiped { Err(killed()) } else { Ok(()) })?
-    }
-
-    async fn write(&self, key: &ObjectKey, step: &Step, rid: Uuid) -> Result<Written, Problem> {
-        self.call(|world| {
-            let cluster = &mut world.sides[step.side as usize];
-            // The write names its incarnation.
-            if cluster.was_wiped {
-                return Err(killed());
-            }
-            if !world.is_calm && world.random.random_ratio(1, 8) {
-                world.delayed.push((key.clone(), step.clone(), rid));
-                return Err(killed());
-            }
-            cluster.requests.insert(rid);
-            Ok(cluster.write(key, step))
-        })?
-    }
-
-    async fn search(&self, key: &ObjectKey, step: &Step) -> Result<Search, Problem> {
-        self.call(|world| {
-            let (cluster, after) = (&world.sides[step.side as usize], step.after.revision);
-            match cluster
-                .history
-                .get(after as usize..)
-                .filter(|_| after >= cluster.compacted && !cluster.was_wiped)
-            {
-                Some(changes) if changes.contains(&(key.clone(), step.value.clone())) => {
-                    Search::Found { deadline: 0 }
-                }
-                Some(_) => Search::NotFound,
-                None => Search::NotRetained,
-            }
-        })
-    }
-
-    async fn load(&self, key: &ObjectKey) -> Result<Row, Problem> {
-        self.call(|world| world.rows.get(key).cloned().unwrap_or_default())
-    }
-
-    async fn save(&self, key: &ObjectKey, row: &Row) -> Result<(), Problem> {
-        self.call(|world| drop(world.rows.insert(key.clone(), row.clone())))
-    }
-
-    async fn list(&self, key: &ObjectKey, loss: &Loss) -> Result<(), Problem> {
-        self.call(|world| world.listed.push((key.clone(), loss.clone())))
-    }
-}
-
-/// Returns the world after the writes have stopped and both sides are equal.
-fn run(seed: u64, clients: Clients) -> World {
-    let model = Model(RefCell::new(World {
-        random: StdRng::seed_from_u64(seed),
-        clients,
-        is_calm: false,
-        sides: Default::default(),
-        rows: BTreeMap::new(),
-        delayed: Vec::new(),
-        listed: Vec::new(),
-        last: 0,
-        superseded: BTreeSet::new(),
-        wiped: BTreeSet::new(),
-        owned: BTreeMap::new(),
-    }));
-    let reconciler = Reconciler { clusters: &model, prefer: SyncSide::BOTH[seed as usize % 2] };
-    for turn in 0..39 {
-        let (mut world, key) = (model.0.borrow_mut(), KEYS[turn % 3].parse().unwrap());
-        world.is_calm = turn >= 30;
-        if world.sides.each_mut().map(|side| std::mem::take(&mut side.was_wiped)).contains(&true) {
-            world.rows.clear();
+        // The last of several robots is away for most of the time.
+        let online =
+            if setup.robots > 1 && (6..27).contains(&turn) { setup.robots - 1 } else { setup.robots };
+        for robot in &mut robots[..online] {
+            let outcome = robot.turn(&KEYS[turn % 3].parse().unwrap());
+            assert!(turn < 30 || outcome.is_ok(), "seed {seed}");
         }
-        (0..5).for_each(|_| drop(world.disturb()));
-        while turn == 33 && !world.delayed.is_empty() {
-            world.deliver();
-        }
-        let changes = world.sides.each_ref().map(|side| {
-            let revision =
-                side.history.iter().rposition(|(changed, _)| *changed == key).map_or(0, |at| at as u64 + 1);
-            Mark { revision, ..Mark::default() }
-        });
-        drop(world);
-        let outcome = reconciler.changed(&key, changes).now_or_never().unwrap();
-        assert!(turn < 30 || outcome.unwrap(), "seed {seed}");
     }
-    let world = model.0.into_inner();
-    assert_eq!(world.sides[0].values, world.sides[1].values, "seed {seed}");
+    drop(robots);
+    world.into_inner()
+}
+
+fn setup(robots: usize, on_robots: Clients, at_site: Clients, faults: &'static [Fault]) -> Setup {
+    Setup { robots, on_robots, at_site, faults, ..Setup::default() }
+}
+
+/// Returns the first seed after which the clusters differ, or a property does not hold.
+fn violation(setup: Setup, holds: fn(&World) -> bool) -> Option<(u64, &'static str)> {
+    let seeds =
+        std::env::var("ODGM_SYNC_SEEDS").map_or(500 / setup.robots as u64, |seeds| seeds.parse().unwrap());
+    (0..seeds).find_map(|seed| {
+        let world = run(seed, setup);
+        let differs =
+            world.clusters.iter().any(|cluster| cluster.contents() != world.clusters[SITE].contents());
+        // In one direction, a key that the source has lost stays on the other side.
+        let may_differ = setup.rules.source().is_some() && world.has(Losses);
+        if differs && !may_differ {
+            Some((seed, "the clusters differ"))
+        } else {
+            (!holds(&world)).then_some((seed, "the property is violated"))
+        }
+    })
+}
+
+#[track_caller]
+fn check_either_preference(mut setup: Setup, holds: fn(&World) -> bool) {
+    for prefer in SyncSide::BOTH {
+        setup.rules.prefer = prefer;
+        assert_eq!(violation(setup, holds), None, "{} robots, {prefer:?} preferred", setup.robots);
+    }
+}
+
+fn loses_nothing(World { clusters, log, .. }: &World) -> bool {
+    let texts =
+        log.listed.iter().flat_map(|(_, loss)| &loss.value).flat_map(|value| str::from_utf8(&value.payload));
+    let listed: BTreeSet<u64> =
+        texts.flat_map(|text| text.split(|it: char| !it.is_ascii_digit())).flat_map(str::parse).collect();
+    let present = clusters.iter().flat_map(cluster::Cluster::numbers).collect();
+    (1..=log.last).all(|number| {
+        [&present, &log.superseded, &listed, &log.wiped].iter().any(|set| set.contains(&number))
+    })
+}
+
+fn lists_what_returns(World { clusters, log, .. }: &World) -> bool {
+    clusters[SITE].values.keys().all(|key| {
+        let has_returned = clusters[SITE].members(key).values().any(|number| log.superseded.contains(number));
+        !has_returned || log.listed.iter().any(|(other, _)| other == key)
+    })
+}
+
+fn has_the_last_writes_of_owners(World { clusters, log, .. }: &World) -> bool {
+    log.owned.iter().all(|(key, members)| clusters[SITE].members(key) == *members)
+}
+
+fn never_deletes_revives_or_shortens_at_the_site(world: &World) -> bool {
+    world.log.writes.iter().filter(|(at, ..)| *at == SITE).all(|(_, before, step)| {
+        before.value.is_some()
+            && step.value.is_some()
+            && (before.ttl_ms() == 0) == (step.ttl_ms == 0)
+            && step.ttl_ms >= before.ttl_ms()
+    })
+}
+
+fn never_writes_the_site(world: &World) -> bool {
+    world.log.writes.iter().all(|(at, ..)| *at != SITE)
+}
+
+/// The only writer keeps its values. A key that it has deleted may return.
+fn never_rolls_the_robot_back(world: &World) -> bool {
     world
-}
-
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("ODGM_SYNC_SEEDS").map_or(500, |seeds| seeds.parse().unwrap())
+        .log
+        .writes
+        .iter()
+        .all(|(at, before, step)| *at == SITE || before.value.is_none() || before.value == step.value)
 }
 
 #[test]
 fn sides_that_write_their_own_members_never_conflict_or_lose_a_write() {
-    for seed in seeds() {
-        let world = run(seed, Clients::Owners);
-        assert_eq!(world.listed, [], "seed {seed}");
-        world
-            .owned
-            .iter()
-            .for_each(|(key, members)| assert_eq!(world.sides[0].members(key), *members, "seed {seed}"));
+    for robots in [1, 3] {
+        check_either_preference(setup(robots, Owners, Owners, &[]), |world| {
+            world.log.listed.is_empty() && has_the_last_writes_of_owners(world)
+        });
     }
 }
 
 #[test]
 fn every_change_is_present_superseded_or_listed() {
-    for (seed, clients) in
-        seeds().flat_map(|seed| [(seed, Clients::Rivals), (seed, Clients::RivalsWithLosses)])
-    {
-        let World { sides: [side, _], listed, last, superseded, wiped, .. } = run(seed, clients);
-        let texts =
-            listed.iter().flat_map(|(_, loss)| &loss.value).flat_map(|value| str::from_utf8(&value.payload));
-        let lost: BTreeSet<u64> =
-            texts.flat_map(|text| text.split(|it: char| !it.is_ascii_digit())).flat_map(str::parse).collect();
-        let present = side.numbers();
-        for number in 1..=last {
-            assert!(
-                [&present, &superseded, &lost, &wiped].iter().any(|set| set.contains(&number)),
-                "seed {seed}: {number} is lost"
-            );
-        }
-        // Uniting brings back what was deleted.
-        for key in side.values.keys().filter(|_| clients == Clients::Rivals) {
-            let has_returned = side.members(key).values().any(|number| superseded.contains(number));
-            assert!(
-                !has_returned || listed.iter().any(|(other, _)| other == key),
-                "seed {seed}: a change of {key} was undone"
-            );
-        }
+    for robots in [1, 3] {
+        check_either_preference(setup(robots, Rivals, Rivals, &[]), |world| {
+            loses_nothing(world) && lists_what_returns(world)
+        });
+        check_either_preference(setup(robots, Rivals, Rivals, &[Losses]), loses_nothing);
     }
+}
+
+#[test]
+fn no_clock_of_a_robot_deletes_revives_or_shortens_a_key_of_the_site() {
+    check_either_preference(setup(2, Readers, Rivals, &[RobotClocks, SiteClock]), never_writes_the_site);
+    let merging = setup(2, Mergers, Rivals, &[RobotClocks, SiteClock]);
+    assert_eq!(violation(merging, never_deletes_revives_or_shortens_at_the_site), None);
+}
+
+#[test]
+fn the_early_expiry_of_a_copy_at_the_site_deletes_no_original() {
+    check_either_preference(setup(1, Owners, Readers, &[SiteClock]), |world| {
+        world.log.writes.iter().all(|(at, before, step)| {
+            *at == SITE || step.value.is_some() || (1..=EXPIRY_GAP_MS).contains(&before.ttl_ms())
+        })
+    });
+}
+
+#[test]
+fn a_failover_or_restore_loses_nothing_that_a_robot_has() {
+    check_either_preference(setup(1, Rivals, Readers, &[Promotion, Restore]), |world| {
+        never_rolls_the_robot_back(world) && lists_what_returns(world)
+    });
+    for robots in [1, 3] {
+        check_either_preference(setup(robots, Rivals, Rivals, &[Promotion, Restore]), loses_nothing);
+    }
+}
+
+#[test]
+fn a_robot_that_was_away_does_not_roll_a_complete_standby_back() {
+    check_either_preference(setup(3, Readers, Rivals, &[Promotion]), never_writes_the_site);
+}
+
+#[test]
+fn all_faults_together_leave_the_clusters_equal() {
+    check_either_preference(
+        setup(3, Rivals, Rivals, &[Losses, RobotClocks, SiteClock, Promotion, Restore]),
+        |world| !world.log.writes.is_empty(),
+    );
+}
+
+#[test]
+fn one_direction_never_writes_its_source_and_lists_what_it_reverts() {
+    for faults in [&[][..], &[Losses]] {
+        let mut setup = setup(1, Rivals, Rivals, faults);
+        setup.rules.direction = SyncDirection::Down;
+        assert_eq!(violation(setup, |world| never_writes_the_site(world) && loses_nothing(world)), None);
+        setup.rules.direction = SyncDirection::Up;
+        assert_eq!(
+            violation(setup, |world| world.log.writes.iter().all(|(at, ..)| *at == SITE)
+                && loses_nothing(world)),
+            None
+        );
+    }
+}
+
+#[test]
+fn the_model_finds_a_sync_that_passes_on_expiries_or_forgets_what_was_agreed() {
+    assert!(
+        violation(setup(2, Readers, Rivals, &[RobotClocks, BlindToExpiry]), never_writes_the_site).is_some()
+    );
+    assert!(
+        violation(setup(1, Rivals, Readers, &[Promotion, Restore, Forgetful]), never_rolls_the_robot_back)
+            .is_some()
+    );
 }

@@ -9,11 +9,12 @@ use serde_json::Value;
 use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 16] = [
+const SOURCES: [&str; 17] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
     "node/daemon/src/config/sync.rs",
+    "node/daemon/src/config/mirror.rs",
     "node/daemon/src/config/access.rs",
     "node/mirror/src/sync/side.rs",
     "shard/server/src/cluster/capture/spec.rs",
@@ -55,7 +56,7 @@ fn types_of(source: &str, into: &mut BTreeMap<String, Vec<Part>>) {
         } else if line == "}" {
             open = None;
         } else if let Some(parts) = open.as_ref().and_then(|open| into.get_mut(open)) {
-            let part = text.trim_start_matches("pub ").trim_end_matches(',');
+            let part = text.trim_start_matches("pub ").trim_start_matches("r#").trim_end_matches(',');
             let (name, kind) = part.split_once(": ").unwrap_or((part, ""));
             parts.push(Part { name: name.to_owned(), kind: kind.to_owned(), says });
         }
@@ -146,6 +147,7 @@ fn the_configuration_page_matches_the_doc_comments() {
     defaults["collections"]["name"] = Value::Null;
     defaults["collections"]["storage"] = "disk".into();
     defaults["sync"] = serde_json::to_value(odgm_node_daemon::config::SyncOptions::default()).unwrap();
+    defaults["mirror"] = serde_json::to_value(odgm_node_daemon::config::MirrorOptions::default()).unwrap();
 
     let mut tables = String::new();
     for section in &types["Configuration"] {

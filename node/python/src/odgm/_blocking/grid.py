@@ -133,6 +133,14 @@ class Grid:
         """Sends a request to a path under `@admin`, such as `collections` or `nodes/odgm-0`, and returns its JSON."""
         return run(self._core.admin(path, op, body, **parameters))
 
+    def synced(self, collection: str, objects: str = "", *, wait: float | None = None) -> bool:
+        """Returns whether this robot and its site have exchanged all changes from before the call.
+
+        `objects` is a prefix of ids. With `wait`, waits up to that many seconds, at most an hour. Otherwise returns at
+        once while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
+        """
+        return run(self._core.synced(collection, objects, wait=wait))
+
     def close(self) -> None:
         """Releases the locks, ends the watches and caches, and closes the session. Runs at exit if it is omitted."""
         run(self._core.close())

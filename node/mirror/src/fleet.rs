@@ -1,0 +1,97 @@
+//! Reports a sync or a mirror to the other cluster, which lists it in `odgm fleet`. No failure here affects the copy.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use odgm_shard_protocol::protocol::Refusal;
+use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report};
+use odgm_transport::session::Call;
+use uuid::Uuid;
+
+use crate::driver::Driver;
+use crate::end::End;
+use crate::problem::{Problem, Retry};
+use crate::status::now_unix_ms;
+
+/// The shortest time between two reports.
+const SPACING: Duration = Duration::from_secs(1);
+/// The delay after a report that got no reply, and the timeout of the last one.
+const RETRY: Duration = Duration::from_secs(3);
+
+pub(crate) struct Reporter<'a> {
+    pub(crate) robot: &'a End,
+    pub(crate) site: &'a End,
+    pub(crate) direction: &'static str,
+    pub(crate) driver: &'a Driver,
+}
+
+impl Reporter<'_> {
+    /// Runs an attempt, and reports during and after it.
+    pub(crate) async fn during(
+        self,
+        attempt: impl Future<Output = Result<(), Problem>>,
+    ) -> Result<(), Problem> {
+        if self.site.identity.tag.is_none() {
+            return attempt.await;
+        }
+        let ended = tokio::select! {
+            biased;
+            ended = attempt => ended,
+            never = self.repeat() => match never {},
+        };
+        if !ended.as_ref().is_err_and(|problem| problem.retry != Retry::Never) {
+            self.send(ended.as_ref().err().map(|problem| problem.error.to_string()), RETRY).await;
+        }
+        ended
+    }
+
+    async fn repeat(&self) -> Infallible {
+        let mut refusal = None;
+        loop {
+            let reply = self.send(None, self.site.client.options().deadline).await;
+            let interval = match reply {
+                Some(Err(refused)) if !refused.code.retry() => {
+                    if refusal.replace(refused.code) != Some(refused.code) {
+                        self.driver.status.note(format!("`odgm fleet` will not show this robot: {refused}"));
+                    }
+                    INTERVAL
+                }
+                Some(Ok(())) => INTERVAL,
+                _ => RETRY,
+            };
+            tokio::time::sleep(SPACING).await;
+            let _ = tokio::time::timeout(interval, self.driver.status.report_due.notified()).await;
+        }
+    }
+
+    async fn send(&self, failure: Option<String>, timeout: Duration) -> Option<Result<(), Refusal>> {
+        let End { client, subset, .. } = self.site;
+        let payload = Some(serde_json::json!(self.report(failure)).to_string().into());
+        let call = Call { payload, ..Call::new(subset.key_under(client, "@fleet", "")?, timeout) };
+        match client.session().call(call).ok()?.next().await? {
+            Ok(_) => Some(Ok(())),
+            Err(error) => Refusal::decode(&error).map(Err),
+        }
+    }
+
+    fn report(&self, failure: Option<String>) -> Report {
+        let identity = &self.robot.identity;
+        let summary = self.driver.status.summary();
+        let mut report = self.driver.status.with_report(|report| report.clone());
+        // Of several nodes, always the same one gives its name.
+        report.name =
+            identity.meta.shards.iter().flat_map(|shard| &shard.replicas).min().cloned().unwrap_or_default();
+        let secret =
+            format!("{} {}", identity.cluster.as_ref().unwrap_or(&identity.meta.incarnation), report.name);
+        report.secret = Uuid::new_v5(&Uuid::NAMESPACE_OID, secret.as_bytes()).simple().to_string();
+        report.version = env!("CARGO_PKG_VERSION").to_owned();
+        report.kind = self.site.side.command().to_owned();
+        report.direction = self.direction.to_owned();
+        report.unix_ms = now_unix_ms();
+        report.lag_ms = summary.lag_ms;
+        report.changes_behind = summary.changes_behind;
+        report.problem =
+            failure.or(summary.problem).map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect());
+        report
+    }
+}

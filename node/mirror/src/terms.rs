@@ -1,0 +1,36 @@
+//! In what a target differs from its source on purpose.
+
+use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_shard_server::cluster::capture::CapturedNames;
+use odgm_shard_server::ntp::unix_ms;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Terms {
+    /// Whether the target follows neither deletes nor deadlines.
+    pub(crate) keeps_deleted: bool,
+    /// Whether a comparison leaves the keys that only the target has.
+    pub(crate) keeps_extra: bool,
+    /// The captures of the target.
+    pub(crate) captures: CapturedNames,
+    /// Whether the target applies the retention of its series itself, as it does from format 7 on.
+    pub(crate) is_upgraded: bool,
+}
+
+impl Terms {
+    /// Returns when the series of the target removes a sample, or `None` for any other key.
+    pub(crate) fn retained_until(&self, key: &ObjectKey) -> Option<u64> {
+        Some(unix_ms(series::time_of(key)?) + millis(self.captures.retention(key)?))
+    }
+
+    /// Returns the deadline that a key is written with, or `None` if the target decides it.
+    pub(crate) fn deadline(&self, key: &ObjectKey, in_source: u64) -> Option<u64> {
+        let retained = self.retained_until(key);
+        match retained {
+            Some(_) if self.is_upgraded => None,
+            _ if self.keeps_deleted => Some(retained.unwrap_or(0)),
+            _ => Some(in_source),
+        }
+    }
+}
