@@ -33,7 +33,12 @@ impl Step {
     /// Returns the state after the write.
     pub(super) fn applied(&self, stamp: Stamp) -> Agreed {
         let mut agreed = self.then.clone();
-        agreed.times.site.take_if(|_| self.side == Site);
+        if self.side == Site {
+            agreed.times.site = None;
+            if self.if_revision.is_none() || agreed.is_created_from_here() {
+                agreed.times.uploaded = stamp.written;
+            }
+        }
         if !self.is_renewed {
             agreed.set_stamp(self.side, stamp);
         }
@@ -109,6 +114,7 @@ impl Facts<'_> {
             let is_imminent =
                 |late: u64| late.min(self.at(Site).ttl_ms()) < EXPIRY_GAP_MS && self.at(Site).ttl_ms() > 0;
             match (gone, self.at(gone).overdue_ms(stamp)) {
+                (Local, _) if agreed.times.is_displaced => result = take(Site),
                 (Local, Some(late)) if !is_renewed && is_imminent(late) => return None,
                 (Local, Some(_)) => result = take(Site),
                 // A robot that was switched off cannot tell for how long, so its own deadline proves nothing.
@@ -122,7 +128,7 @@ impl Facts<'_> {
                 result = take(gone.other());
             }
         }
-        if agreed.is_doubtful {
+        if agreed.is_doubtful || agreed.times.is_displaced {
             let differing = SyncSide::BOTH.into_iter().filter(|side| self.at(*side).value != result.0);
             result.1 = differing.map(|side| Loss::whole(side, values)).collect();
         }

@@ -3,6 +3,8 @@
 //! Each write is recorded before it is sent, and its outcome is found out before the key is merged again. Otherwise
 //! a write whose reply was lost would look like a change by the other side, and could undo a later one.
 
+mod deletes;
+
 use odgm_shard_protocol::model::clock::unix_ms;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
 use serde::{Deserialize, Serialize};
@@ -310,91 +312,6 @@ impl<C: Clusters> Reconciler<'_, C> {
                 agreed.times.site.take_if(|_| step.side == SyncSide::Site);
                 agreed
             }
-        })
-    }
-
-    /// The delete of an object's own value takes its entries along. So the entries follow the fate of a value that
-    /// survives, and the value survives with any entry that does. Returns an outcome if that cannot be decided yet.
-    async fn judge_delete(
-        &self,
-        key: &ObjectKey,
-        (row, agreed): (&Row, &Agreed),
-        versions: &mut [Version; 2],
-        is_written: [bool; 2],
-    ) -> Result<Result<Deletes, Outcome>, Problem> {
-        let undo_if = |survives| Ok(Ok(if survives { Deletes::Undo } else { Deletes::Follow }));
-        let kept = match (&versions[0].value, &versions[1].value) {
-            (None, None) | (Some(_), Some(_)) => return undo_if(false),
-            (Some(_), None) => SyncSide::Local,
-            (None, Some(_)) => SyncSide::Site,
-        };
-        if kept == SyncSide::Site
-            && agreed.base != Base::Absent
-            && self.clusters.is_past_retention(key, versions[0].now_ms)
-        {
-            return Ok(Err(Outcome::Left));
-        }
-        let is_follower = self.rules.source() == Some(kept.other());
-        // A key that the source never had may be one that it has lost.
-        let is_new = agreed.base == Base::Absent && !(is_follower && is_written[kept as usize]);
-        if is_new && (is_follower || row.agreed.base == Base::Absent || key.entry.is_some()) {
-            return undo_if(true);
-        } else if !self.clusters.reserve(&key.object) {
-            return Ok(Err(Outcome::Busy));
-        } else if key.entry.is_some() {
-            return self.fate_of_own_value(&key.object, kept).await;
-        } else if is_follower && !matches!(self.plan(agreed, versions, Deletes::Follow), Next::Write(..)) {
-            return undo_if(false);
-        }
-        let entries = self.clusters.entries(kept, &key.object).await?;
-        if entries.is_empty() {
-            return undo_if(false);
-        }
-        for entry in &entries {
-            let row = self.clusters.load(entry).await?;
-            if let later @ (Outcome::Busy | Outcome::Expiring) =
-                Box::pin(self.settle(entry, row, [is_follower; 2])).await?
-            {
-                return Ok(Err(later));
-            }
-        }
-        // Read before the list, so that the condition of the delete covers an entry that is added later.
-        versions[kept as usize] =
-            self.clusters.read(kept, key, versions[kept as usize].value.as_ref()).await?;
-        let remaining = self.clusters.entries(kept, &key.object).await?;
-        self.clusters.confirm(kept).await?;
-        if is_follower {
-            // The entries that the source still has are copied again.
-            for entry in remaining {
-                let value = self.clusters.read(kept, &entry, None).await?.value;
-                self.clusters.list(&entry, &Loss { side: kept, member: String::new(), value }).await?;
-            }
-            return undo_if(false);
-        }
-        undo_if(!remaining.is_empty())
-    }
-
-    async fn fate_of_own_value(
-        &self,
-        object: &ObjectId,
-        kept: SyncSide,
-    ) -> Result<Result<Deletes, Outcome>, Problem> {
-        let own = ObjectKey { object: object.clone(), entry: None };
-        let row = self.clusters.load(&own).await?;
-        if row.stored == 0 {
-            return Ok(Ok(Deletes::Follow));
-        }
-        let (agreed, versions, _) = self.inspect(&own, &row, [false; 2]).await?;
-        let was_agreed =
-            agreed.base != Base::Absent || (row.pending.is_none() && row.agreed.base != Base::Absent);
-        if !was_agreed || versions[kept.other() as usize].value.is_some() {
-            return Ok(Ok(Deletes::Follow));
-        }
-        Ok(match self.plan(&agreed, &versions, Deletes::Follow) {
-            Next::AwaitExpiry => Err(Outcome::Expiring),
-            Next::Write(step, _) if step.side != kept => Ok(Deletes::Undo),
-            Next::Leave => Ok(Deletes::Undo),
-            Next::Write(..) | Next::Equal => Ok(Deletes::Follow),
         })
     }
 }

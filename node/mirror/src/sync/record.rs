@@ -92,7 +92,12 @@ impl Followed {
         let known = self.origin.iter().chain(self.ancestors.iter().map(|it| &it.origin)).chain(&self.earlier);
         self.earlier = known.take(ORIGINS).cloned().collect();
         let ancestors = self.new_ancestors(now).to_vec();
-        let mut kinship = Kinship::of(&self.earlier, now.origin.as_deref().unwrap_or_default(), &ancestors);
+        let mut kinship = Kinship::of(
+            &self.earlier,
+            &self.ancestors,
+            now.origin.as_deref().unwrap_or_default(),
+            &ancestors,
+        );
         // Some rows are still from before the last rewind.
         if let Some(unfinished) =
             self.rewind.take().filter(|it| it.kinship != Kinship::Earlier && kinship != Kinship::Unrelated)

@@ -31,15 +31,25 @@ pub(super) enum Kinship {
     Copy,
     /// It is an earlier state of the old data, with the same commit times.
     Earlier,
+    /// The old data was copied from it, as when a failed site returns after the promotion of its standby.
+    Source,
 }
 
 impl Kinship {
-    /// `known` are the origins from which the old data descends, its own first.
-    pub(super) fn of(known: &[String], origin: &str, new_ancestors: &[Ancestor]) -> Self {
-        match new_ancestors.iter().position(|ancestor| known.contains(&ancestor.origin)) {
-            Some(last) if new_ancestors[..=last].iter().all(|it| it.revisions.is_empty()) => Kinship::Earlier,
+    /// `known` are the origins that the sync has met, that of the old data first.
+    pub(super) fn of(
+        known: &[String],
+        old_ancestors: &[Ancestor],
+        origin: &str,
+        new_ancestors: &[Ancestor],
+    ) -> Self {
+        let is_old = |origin: &str| known.first().is_some_and(|old| old == origin);
+        let mut before_losses = new_ancestors.iter().take_while(|ancestor| ancestor.revisions.is_empty());
+        match new_ancestors.iter().find(|ancestor| known.contains(&ancestor.origin)) {
+            Some(_) if before_losses.any(|ancestor| is_old(&ancestor.origin)) => Kinship::Earlier,
             Some(_) => Kinship::Copy,
-            None if known.iter().any(|known| known == origin) => Kinship::Earlier,
+            None if is_old(origin) => Kinship::Earlier,
+            None if old_ancestors.iter().any(|ancestor| ancestor.origin == origin) => Kinship::Source,
             // A command line before version 0.4 restores a backup without naming its origin.
             None if new_ancestors.is_empty() => Kinship::Copy,
             None => Kinship::Unrelated,
@@ -103,9 +113,13 @@ impl Rewind {
             return None;
         }
         // A restored robot may have changes that it had not yet passed on, so its values are never simply earlier.
-        if order == Order::Precedes && side == SyncSide::Site && (had_value || other.value.is_some()) {
+        if order == Order::Precedes && side == SyncSide::Site {
             agreed.base = Base::of(own.value.as_ref());
-            return Some(Loss::whole(side, values));
+            // The robot has deleted such a key, or has never seen it.
+            let returns = !had_value && other.value.is_none();
+            agreed.is_doubtful |= returns;
+            agreed.times.is_displaced |= returns;
+            return (!returns).then(|| Loss::whole(side, values));
         }
         agreed.base = Base::Absent;
         let may_return = had_value || order == Order::Precedes || self.kinship == Kinship::Earlier;
@@ -116,6 +130,7 @@ impl Rewind {
     fn order(&self, agreed: Stamp, now: &Version) -> Order {
         match self.kinship {
             _ if now.value.is_none() => Order::Unknown,
+            Kinship::Source => Order::Precedes,
             Kinship::Earlier if now.stamp.written < agreed.written => Order::Precedes,
             Kinship::Earlier if now.is_inherited && agreed.written > Stamp::OUTDATED.written => {
                 Order::Follows

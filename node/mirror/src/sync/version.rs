@@ -108,6 +108,10 @@ pub(super) struct Times {
     written: [u64; 2],
     /// A point of the site's history that includes everything that the base has from there.
     pub(super) site: Option<Mark>,
+    /// The commit time of the sync's last write to the site, if no other writer has had a part in that value.
+    pub(super) uploaded: u64,
+    /// Whether the local side may lack the key although no client has deleted it, so that it is copied again.
+    pub(super) is_displaced: bool,
     /// If the site has a copy of a local deadline: the time before which only a wrong clock expires it.
     pub(super) copy_lasts_until: Option<Uptime>,
 }
@@ -122,10 +126,16 @@ impl Agreed {
         self.deadlines[side as usize] = stamp.deadline;
     }
 
+    /// Returns whether the sync has created the key at the site, and only it has written it since, or that is unknown.
+    pub(super) fn is_created_from_here(&self) -> bool {
+        self.stamp(SyncSide::Site).written == self.times.uploaded
+    }
+
     /// Records that the other side has everything of this version.
     pub(super) fn adopt(&mut self, side: SyncSide, version: &Version) {
         self.base = Base::of(version.value.as_ref());
         self.is_doubtful = false;
+        self.times.is_displaced = false;
         self.set_stamp(side, version.stamp);
     }
 }

@@ -51,7 +51,7 @@ fn setup(robots: usize, on_robots: Clients, at_site: Clients, faults: &'static [
 fn violation(setup: Setup, holds: fn(&World) -> bool) -> Option<(u64, &'static str)> {
     let seeds =
         std::env::var("ODGM_SYNC_SEEDS").map_or(500 / setup.robots as u64, |seeds| seeds.parse().unwrap());
-    (0..seeds).find_map(|seed| {
+    let found = (0..seeds).find_map(|seed| {
         let world = run(seed, setup);
         let differs =
             world.clusters.iter().any(|cluster| cluster.contents() != world.clusters[SITE].contents());
@@ -62,6 +62,10 @@ fn violation(setup: Setup, holds: fn(&World) -> bool) -> Option<(u64, &'static s
         } else {
             (!holds(&world)).then_some((seed, "the property is violated"))
         }
+    });
+    found.inspect(|(seed, _)| {
+        let log = run(*seed, Setup { is_traced: true, ..setup }).log;
+        log.trace.iter().for_each(|(cause, state)| println!("{cause:24} {state}"));
     })
 }
 
@@ -146,9 +150,11 @@ fn no_clock_of_a_robot_deletes_revives_or_shortens_a_key_of_the_site() {
 #[test]
 fn the_early_expiry_of_a_copy_at_the_site_deletes_no_original() {
     check_either_preference(setup(1, Owners, Readers, &[SiteClock]), |world| {
-        world.log.writes.iter().all(|(at, before, step)| {
-            *at == SITE || step.value.is_some() || (1..=EXPIRY_GAP_MS).contains(&before.ttl_ms())
-        })
+        // The robot has only originals until it gets a key back that has outlasted them at the site.
+        let writes = world.log.writes.iter().filter(|(at, ..)| *at != SITE);
+        writes
+            .take_while(|(.., step)| step.value.is_none())
+            .all(|(_, before, _)| (1..=EXPIRY_GAP_MS).contains(&before.ttl_ms()))
     });
 }
 

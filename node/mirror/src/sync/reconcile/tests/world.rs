@@ -59,6 +59,7 @@ pub(super) struct Setup {
     pub(super) at_site: Clients,
     pub(super) faults: &'static [Fault],
     pub(super) rules: Rules,
+    pub(super) is_traced: bool,
 }
 
 /// What has happened.
@@ -67,6 +68,8 @@ pub(super) struct Log {
     pub(super) listed: Vec<(ObjectKey, Loss)>,
     /// The writes of the syncs: the cluster, and what the key was before.
     pub(super) writes: Vec<(usize, Version, Step)>,
+    /// The state of the clusters after each change, for the report of a violation.
+    pub(super) trace: Vec<(String, String)>,
     /// The last unique number.
     pub(super) last: u64,
     /// The numbers that a client replaced or deleted, and those that were only on a side that lost them.
@@ -119,7 +122,8 @@ impl World {
         let ms = self.random.random_range(1..=12) * HOUR_MS / 4;
         let id = self.random.random();
         let now_ms = self.clusters[SITE].now_ms + 1;
-        match self.random.random_range(0..400) {
+        let event = self.random.random_range(0..400);
+        match event {
             _ if self.is_calm => {}
             0..24 => self.client(at),
             24..32 => self.deliver(),
@@ -139,7 +143,24 @@ impl World {
             },
             _ => {}
         }
+        self.trace(format_args!("event {event} at {at}"));
         Ok(())
+    }
+
+    fn trace(&mut self, cause: std::fmt::Arguments<'_>) {
+        if !self.setup.is_traced {
+            return;
+        }
+        let describe = |cluster: &Cluster| {
+            let keys = cluster.values.keys().map(|key| {
+                format!("{key}={:?}+{}m", cluster.members(key), cluster.version(key).ttl_ms() / 60_000)
+            });
+            format!("{:02x}: {}", cluster.id as u8, Vec::from_iter(keys).join(" "))
+        };
+        let state = Vec::from_iter(self.clusters.iter().map(describe)).join(" | ");
+        if self.log.trace.last().is_none_or(|(_, last)| *last != state) {
+            self.log.trace.push((cause.to_string(), state));
+        }
     }
 
     /// Lets time elapse, except for a cluster that is off and will not know for how long.
@@ -171,6 +192,7 @@ impl World {
         self.clusters[at].requests.insert(rid);
         let written = self.clusters[at].write(key, step);
         self.log.writes.extend(matches!(written, Written::Done(..)).then(|| (at, before, step.clone())));
+        self.trace(format_args!("sync of {key} to {at}"));
         written
     }
 
