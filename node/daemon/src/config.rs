@@ -163,7 +163,7 @@ impl Configuration {
             .mirror
             .iter()
             .enumerate()
-            .map(|(n, mirror)| ("mirror", n, mirror.problems(&self.mirror[..n])));
+            .map(|(n, mirror)| ("mirror", n, mirror.problems(&self.mirror[..n], &self.sync)));
         let named = syncs.chain(mirrors).flat_map(|(section, n, problems)| {
             problems
                 .into_iter()

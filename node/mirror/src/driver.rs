@@ -32,6 +32,8 @@ pub struct Driver {
     pub stop: CancellationToken,
     /// Whether to end when all changes from before the start are copied.
     pub once: bool,
+    /// Whether it runs inside a node, where nobody sees it fail.
+    pub is_configured: bool,
     /// The time between checks for missed changes.
     pub interval: Duration,
     /// How long the lock outlives a process that is killed.
@@ -53,7 +55,7 @@ impl Driver {
             let Err(problem) = Box::pin(attempt()).await else { return Ok(()) };
             failures += u32::from(self.once);
             let may_retry = match problem.retry {
-                Retry::Always | Retry::NewAttempt => true,
+                Retry::Always | Retry::AfterLock | Retry::NewAttempt => true,
                 Retry::AfterStart => self.status.has_started(),
                 Retry::Never => false,
             };
@@ -157,7 +159,7 @@ impl Driver {
     fn locked(&self, side: Side, holder: Option<&str>, lock: &str) -> Problem {
         let holder = holder.map(|holder| format!(" ({holder})")).unwrap_or_default();
         let message = format!("another {}{holder} holds the lock {lock}", side.command());
-        side.problem(if self.once { Retry::Never } else { Retry::Always }, &message)
+        side.problem(if self.once { Retry::Never } else { Retry::AfterLock }, &message)
     }
 }
 

@@ -72,7 +72,13 @@ impl End {
             true => CapturedNames::default(),
             false => CapturedNames::new(&self.client.captures(&self.name).await.at(self.side)?),
         };
-        Ok(Terms { keeps_deleted, keeps_extra: keeps_deleted, captures, is_upgraded: self.is_upgraded() })
+        Ok(Terms {
+            keeps_deleted,
+            keeps_extra: keeps_deleted,
+            captures,
+            is_upgraded: self.is_upgraded(),
+            ..Terms::default()
+        })
     }
 
     /// Returns whether all nodes run version 0.4 or later, for good.

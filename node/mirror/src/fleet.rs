@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use odgm_shard_client::GridClient;
+use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::Refusal;
 use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report};
 use odgm_transport::session::Call;
@@ -10,13 +12,38 @@ use uuid::Uuid;
 
 use crate::driver::Driver;
 use crate::end::End;
-use crate::problem::{Problem, Retry};
+use crate::problem::{Error, Problem, Retry, Side};
 use crate::status::now_unix_ms;
+use crate::subset::Subset;
 
 /// The shortest time between two reports.
 const SPACING: Duration = Duration::from_secs(1);
 /// The delay after a report that got no reply, and the timeout of the last one.
 const RETRY: Duration = Duration::from_secs(3);
+
+/// Reports why an attempt could not begin, unless that is a mistake in a command, which its user sees.
+pub(crate) async fn report_obstacle(
+    ends: [(Side, &GridClient, &CollectionName); 2],
+    subset: &Subset,
+    direction: &'static str,
+    driver: &Driver,
+    problem: &Problem,
+) {
+    if !(driver.is_configured || driver.status.has_started())
+        || !matches!(*problem.error, Error::Stopped(_))
+        || problem.retry == Retry::AfterLock
+    {
+        return;
+    }
+    let [robot, site] = ends.map(|(side, client, name)| End::find(side, client, name, subset));
+    if let Ok((robot, site)) = tokio::try_join!(robot, site)
+        && site.identity.tag.is_some()
+    {
+        Reporter { robot: &robot, site: &site, direction, driver }
+            .send(Some(problem.error.to_string()), RETRY)
+            .await;
+    }
+}
 
 pub(crate) struct Reporter<'a> {
     pub(crate) robot: &'a End,

@@ -37,6 +37,8 @@ pub enum Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retry {
     Always,
+    /// Like `Always`. Another process does the work meanwhile.
+    AfterLock,
     /// Only in a new attempt, which inspects both collections first.
     NewAttempt,
     /// Only if the mirror has worked before in this process. At the start, the cause is probably a mistake.

@@ -15,6 +15,7 @@ mod reconcile;
 mod record;
 mod rewind;
 mod rounds;
+mod shortened;
 mod side;
 mod state;
 mod stored_status;

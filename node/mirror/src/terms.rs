@@ -12,8 +12,9 @@ pub(crate) struct Terms {
     pub(crate) keeps_deleted: bool,
     /// Whether a comparison leaves the keys that only the target has.
     pub(crate) keeps_extra: bool,
-    /// The captures of the target.
+    /// The captures of the target, and of the source.
     pub(crate) captures: CapturedNames,
+    pub(crate) source_captures: CapturedNames,
     /// Whether the target applies the retention of its series itself, as it does from format 7 on.
     pub(crate) is_upgraded: bool,
 }
@@ -22,6 +23,13 @@ impl Terms {
     /// Returns when the series of the target removes a sample, or `None` for any other key.
     pub(crate) fn retained_until(&self, key: &ObjectKey) -> Option<u64> {
         Some(unix_ms(series::time_of(key)?) + millis(self.captures.retention(key)?))
+    }
+
+    /// Returns whether a sample is past the retention of the source, which does not apply to the target.
+    pub(crate) fn outlives_source(&self, key: &ObjectKey, source_unix_ms: u64) -> bool {
+        let until = series::time_of(key)
+            .and_then(|time| Some(unix_ms(time) + millis(self.source_captures.retention(key)?)));
+        until.is_some_and(|until| until <= source_unix_ms) && self.deadline(key, 0).is_none()
     }
 
     /// Returns the deadline that a key is written with, or `None` if the target decides it.

@@ -47,9 +47,10 @@ def conflicts(robot: Node) -> set[tuple[str, str, str]]:
     return {(it["key"], it["side"], it["kind"]) for it in robot.run("sync", "--conflicts")}
 
 
-def test_no_clock_of_a_robot_changes_the_site(tmp_path: Path, node: Node, things: odgm.Collection) -> None:
-    library, robot = tmp_path / "clock.so", robot_of(tmp_path, node.endpoint, things.name, prefer="local")
+def test_no_clock_of_a_robot_changes_the_site(tmp_path: Path, proxy: Proxy, things: odgm.Collection) -> None:
+    library, robot = tmp_path / "clock.so", robot_of(tmp_path, proxy.endpoint, things.name, prefer="local")
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=WRONG_CLOCK, text=True, check=True)
+    things.put("r7:permanent", 0)
     things.put("r7:valid", 1, ttl=3600)
     revision = things.put("r7:valid/zone", 2).revision
     for boot, ahead in enumerate([60 - int(time.time()), 0, 86400, 60 - int(time.time())]):
@@ -60,6 +61,11 @@ def test_no_clock_of_a_robot_changes_the_site(tmp_path: Path, node: Node, things
         with started(robot) as onboard:
             assert onboard.synced(things.name, wait=DEADLINE)
             until(lambda: contents(onboard.collection(things.name)) == contents(things))
+            with proxy.cut():
+                if ahead == 0:  # The next boot ends this TTL early.
+                    onboard.collection(things.name).touch("r7:permanent", 3600)
+                    until(lambda: onboard.collection("odgm-sync").count("$*.shortened/*"))
+                assert robot.stop() == 0
         assert contents(things) == expected
         assert (valid := things.get("r7:valid")) and valid.revision == revision
 
@@ -112,6 +118,33 @@ def test_robots_continue_at_a_new_site(tmp_path: Path, how: str) -> None:
         until(lambda: contents(new.collection("trips")) == {"r7:first": 1, "r7:second": 2, "captured": 3})
 
 
+def test_a_restore_after_the_robots_have_refilled_the_site(tmp_path: Path) -> None:
+    main, empty, backup = Node(tmp_path, "main"), Node(tmp_path, "empty"), str(tmp_path / "backup")
+    with started(main) as old, started(empty) as new, contextlib.closing(Proxy(main)) as link:
+        robot = robot_of(tmp_path, link.endpoint, "twins")
+        robot.config["collections"].append({"name": "trips", "partitions": 1})
+        robot.config["mirror"] = [{"collection": "trips", "objects": "r7:", "connect": [link.endpoint]}]
+        twins = old.create_collection("twins", partitions=1)
+        twins.put_many({"r7:limit": 1, "r7:revoked": 1, "r7:odometer": 1})
+        with started(robot) as onboard:
+            local, trips = onboard.collection("twins"), onboard.collection("trips")
+            trips.put("r7:first", 1)
+            assert onboard.synced("twins", wait=DEADLINE) and onboard.synced("trips", wait=DEADLINE)
+            link.lead_to(empty)
+            twins.put("r7:limit", 2)
+            twins.delete("r7:revoked")
+            main.run("backup", backup, "twins")
+            local.put("r7:odometer", 2)
+            trips.put("r7:second", 2)
+            refilled = [new.create_collection(name, partitions=1) for name in ("twins", "trips")]
+            until(lambda: list(map(contents, refilled)) == [contents(local), contents(trips)])
+            assert onboard.synced("twins", wait=DEADLINE)
+            new.delete_collection("twins")
+            empty.run("restore", backup)
+            assert onboard.synced("twins", wait=DEADLINE)
+            assert contents(local) == contents(refilled[0]) == {"r7:limit": 2, "r7:odometer": 2}
+
+
 @pytest.mark.parametrize("direction", ["down", "up"])
 def test_one_direction_reverts_and_lists_the_changes_of_the_other_side(
     robot: Node, onboard: odgm.Grid, things: odgm.Collection, direction: str
@@ -131,6 +164,8 @@ def test_one_direction_reverts_and_lists_the_changes_of_the_other_side(
     assert (contents(source), contents(follower)) == (expected, expected | {"r7:earlier": 1})
     listed = {(it["key"], it["side"], it["kind"]) for it in robot.run("sync", things.name, "--conflicts")}
     assert listed == {("r7:limit", side, "put"), ("r7:zone", side, "delete"), ("r7:added", side, "put")}
+    robot.run(*("both" if it == direction else it for it in sync))
+    assert contents(source) == expected | {"r7:earlier": 1}
 
 
 def test_only_differences_cross_the_link_and_a_large_value_blocks_nothing(

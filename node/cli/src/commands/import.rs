@@ -114,7 +114,9 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
         dropped = loader.dropped();
     }
     let mut what = counted(contents.objects, "object");
-    if contents.keys != contents.objects {
+    if is_recording {
+        what = counted(contents.keys.saturating_sub(dropped), "sample");
+    } else if contents.keys != contents.objects {
         what += &format!(" with {}", counted(contents.keys, "key"));
     }
     let text = match expired {

@@ -9,6 +9,7 @@ use odgm_shard_protocol::quantity::Period;
 use serde::{Deserialize, Serialize};
 
 use super::remote::{Remote, overlap, when};
+use super::sync::SyncOptions;
 
 /// A collection that the node copies to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +81,19 @@ impl MirrorOptions {
     }
 
     /// Returns the invalid keys with their problems, given the mirrors that precede this one.
-    pub(super) fn problems(&self, earlier: &[MirrorOptions]) -> Vec<(&'static str, Option<String>)> {
+    pub(super) fn problems(
+        &self,
+        earlier: &[MirrorOptions],
+        syncs: &[SyncOptions],
+    ) -> Vec<(&'static str, Option<String>)> {
         let invalid = |name: &str| CollectionName::parse(name).err().map(|error| error.reason.to_owned());
         let overlaps = |other: &MirrorOptions| {
             (&other.connect, &other.root, other.target()) == (&self.connect, &self.root, self.target())
                 && overlap(other.prefix(), self.prefix())
+        };
+        let is_synced = |sync: &SyncOptions| {
+            (&sync.connect, &sync.root, &*sync.collection) == (&self.connect, &self.root, self.target())
+                && overlap(&sync.objects, self.prefix())
         };
         let own = [
             ("collection", invalid(&self.collection)),
@@ -101,6 +110,7 @@ impl MirrorOptions {
                 "objects",
                 when(earlier.iter().any(overlaps), "overlaps an earlier mirror into the same collection"),
             ),
+            ("objects", when(syncs.iter().any(is_synced), "overlaps a sync with the same collection")),
             ("standby", when(self.standby && self.objects.is_some(), "cannot be combined with objects")),
         ];
         own.into_iter().chain(self.remote().problems()).collect()

@@ -105,6 +105,7 @@ impl Host<'_> {
             interval: fleet::INTERVAL,
             lock_ttl: LOCK_TTL,
             stop: self.stop.clone(),
+            is_configured: true,
             ..Driver::default()
         };
         let rules = Rules { prefer: options.prefer, direction: options.direction };
@@ -127,6 +128,7 @@ impl Host<'_> {
             // A value must cross the link within half of it.
             lock_ttl: LOCK_TTL.max(options.timeout.duration() * 2).min(Duration::from_secs(1200)),
             stop: self.stop.clone(),
+            is_configured: true,
             presence: Presence::of_mirror(target),
             ..Driver::default()
         };

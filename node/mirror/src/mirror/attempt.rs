@@ -15,7 +15,7 @@ use super::partition::{Checks, Track};
 use super::pools::Pools;
 use super::prepare::{Plan, Prepared, prepare};
 use crate::driver::release;
-use crate::fleet::Reporter;
+use crate::fleet::{Reporter, report_obstacle};
 use crate::problem::{Problem, Retry, Side};
 use crate::status::{now_unix_ms, steady_ms};
 
@@ -35,7 +35,13 @@ const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
 /// # Errors
 /// Returns what ended the attempt before that.
 pub async fn attempt(source: &GridClient, target: &GridClient, plan: &Plan<'_>) -> Result<(), Problem> {
-    match Box::pin(prepare(source, target, plan)).await? {
+    let prepared = Box::pin(prepare(source, target, plan)).await;
+    if let (Err(problem), false) = (&prepared, plan.options.standby) {
+        let ends =
+            [(Side::Source, source, &plan.options.collection), (Side::Target, target, &plan.options.target)];
+        Box::pin(report_obstacle(ends, &plan.subset, "up", plan.driver, problem)).await;
+    }
+    match prepared? {
         Some((prepared, lock)) => {
             let run = Box::pin(run(&prepared, lock, plan));
             plan.driver.presence.set_active(true);
@@ -91,6 +97,7 @@ async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Pro
         biased;
         () = lock.lost() => return Err(Side::Target.problem(Retry::Always, "the lock was lost")),
         () = plan.driver.stop.cancelled() => Ok(()),
+        ended = confirm_target(prepared) => ended,
         problem = clock_step(plan) => Err(problem),
         never = pace_checks(&checks, plan, [busy, idle]) => match never {},
         ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
@@ -109,6 +116,16 @@ async fn checkpoint(
 ) -> Result<(), Problem> {
     tokio::try_join!(source.check_identity(), target.check_identity())?;
     store.store(plan.status, source).await
+}
+
+/// Fails as soon as another collection answers after an interruption.
+async fn confirm_target(Prepared { target, .. }: &Prepared) -> Result<(), Problem> {
+    let (interrupted, mut interruptions) = watch::channel(());
+    let _nodes = target.watch_nodes(move || interrupted.send_replace(()))?;
+    while interruptions.changed().await.is_ok() {
+        target.check_identity().await?;
+    }
+    std::future::pending().await
 }
 
 /// Completes after a step of the wall clock, which falsifies the deadlines that are in flight. Their partitions are

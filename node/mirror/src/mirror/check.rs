@@ -8,6 +8,7 @@ use super::compare::{Comparison, Difference, Present, Reading, Wanted};
 use super::options::Options;
 use crate::end::End;
 use crate::problem::{Problem, Side};
+use crate::status::now_unix_ms;
 use crate::subset::Subset;
 
 /// Maximum number of keys that are named for each kind of difference.
@@ -44,6 +45,7 @@ pub async fn compare(
     let mut source = End::find(Side::Source, source, &options.collection, &subset).await?;
     let target = End::find(Side::Target, target, &options.target, &subset).await?;
     source.terms = target.terms_as_target(options.keep_deleted).await?;
+    source.terms.source_captures = source.terms_as_target(false).await?.captures;
     target.check_is_not(&source)?;
     let mut compared = Compared::default();
     for partition in (0..source.partitions()).map(Partition) {
@@ -55,7 +57,11 @@ pub async fn compare(
                 Difference::None => (&mut compared.equal, None),
                 Difference::Content => (&mut compared.different, Some("different")),
                 Difference::Missing => (&mut compared.missing, Some("missing")),
-                Difference::Extra => (&mut compared.extra, (!options.keep_deleted).then_some("extra")),
+                Difference::Extra => (
+                    &mut compared.extra,
+                    (!options.keep_deleted && !source.terms.outlives_source(&key, now_unix_ms()))
+                        .then_some("extra"),
+                ),
             };
             *count += 1;
             let name = name.filter(|_| *count <= NAMED);

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::end::{End, next_page};
 use crate::problem::{At, Problem, Retry, Side};
+use crate::status::now_unix_ms;
 use crate::terms::Terms;
 
 /// The difference up to which two deadlines are equal. The target's is later by the duration of its write.
@@ -301,7 +302,11 @@ impl Comparison {
     }
 
     fn delete(&mut self, key: ObjectKey) -> Option<Write> {
-        if self.wanted.terms.keeps_extra || self.deleted.as_ref() == Some(&key.object) {
+        let terms = &self.wanted.terms;
+        if terms.keeps_extra
+            || terms.outlives_source(&key, now_unix_ms())
+            || self.deleted.as_ref() == Some(&key.object)
+        {
             return None;
         }
         if key.entry.is_none() {

@@ -6,11 +6,12 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use odgm_shard_client::Listed;
 use odgm_shard_client::copy::{Fed, Loader, Write};
+use odgm_shard_client::{Event, Listed};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_shard_server::ntp::unix_ms;
 use tokio::sync::watch;
 
 use super::compare::{Comparison, Present, Reading, Wanted};
@@ -286,7 +287,11 @@ impl<'a> Track<'a> {
                 last.filter(|last| last.revision + 1 == next).and_then(|last| Some(last.timestamp?.time));
         }
         let terms = &self.prepared.source.terms;
-        events.retain(|event| !(event.deleted && terms.keeps_deleted));
+        events.retain(|Event { key, deleted, found, .. }| {
+            !(*deleted
+                && (terms.keeps_deleted
+                    || terms.outlives_source(key, found.timestamp.map_or(0, |at| unix_ms(at.time)))))
+        });
         for event in &mut events {
             event.found.expires_unix_ms =
                 terms.deadline(&event.key, event.found.expires_unix_ms).unwrap_or(0);

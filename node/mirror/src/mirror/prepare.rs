@@ -121,7 +121,10 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     };
     check_promotion(None, &source)?;
     let follows_failover = |record: Option<&Record>, source: &End| {
-        !plan.subset.is_whole() && continuity::follows_failover(record, &source.identity, &target.identity)
+        // A running mirror may have written to an emptied site before it noticed that its record is gone.
+        let has_lost_record = record.is_none() && plan.status.has_started();
+        !plan.subset.is_whole()
+            && (has_lost_record || continuity::follows_failover(record, &source.identity, &target.identity))
     };
     if target.identity.volatile {
         return refuse(format!(
@@ -210,9 +213,10 @@ async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Pre
     }
     source.terms = target.terms_as_target(plan.options.keep_deleted).await?;
     source.terms.keeps_extra |= keeps_extra;
+    source.terms.source_captures = source.terms_as_target(false).await?.captures;
     if keeps_extra && earlier.is_none() {
         plan.status.note(
-            "the target was promoted or restored; comparing all keys, and keeping those that only it has"
+            "the target was promoted, restored or emptied; comparing all keys, and keeping those that only it has"
                 .to_owned(),
         );
     }

@@ -16,7 +16,7 @@ use super::tenure::Tenure;
 use crate::creation::{create, description_of, exists, for_records};
 use crate::driver::{Driver, release};
 use crate::end::End;
-use crate::fleet::Reporter;
+use crate::fleet::{Reporter, report_obstacle};
 use crate::problem::{At, Problem, Retry, Side};
 use crate::subset::Subset;
 
@@ -44,9 +44,13 @@ impl<'a> Job<'a> {
         Job { subset: Subset::new(collection, objects), rules, driver, link: Link::default(), site }
     }
 
-    /// Keeps the local nodes informed of the status, also between attempts. Never returns.
+    /// Does the work that needs no site, also between attempts. Never returns.
     pub async fn attend(&self, local: &GridClient) {
-        self.driver.attend((local, Side::Local), &self.subset).await;
+        let state = State::new(local, &self.subset);
+        tokio::join!(
+            self.link.shortened.watch(&state),
+            self.driver.attend((local, Side::Local), &self.subset)
+        );
     }
 
     /// Tells the local nodes that the sync has ended.
@@ -63,7 +67,17 @@ impl<'a> Job<'a> {
         local: &'a GridClient,
         site: &'a GridClient,
     ) -> LocalBoxFuture<'a, Result<(), Problem>> {
-        Box::pin(self.lock_and_run(local, site))
+        Box::pin(async move {
+            let ended = Box::pin(self.lock_and_run(local, site)).await;
+            if let Some(problem) = ended.as_ref().err().filter(|problem| problem.retry != Retry::NewAttempt) {
+                let ends = [
+                    (Side::Local, local, &self.subset.collection),
+                    (Side::Site, site, &self.subset.collection),
+                ];
+                report_obstacle(ends, &self.subset, self.direction(), self.driver, problem).await;
+            }
+            ended
+        })
     }
 
     async fn lock_and_run(&self, local: &GridClient, site: &GridClient) -> Result<(), Problem> {
@@ -119,6 +133,14 @@ impl<'a> Job<'a> {
         ended
     }
 
+    fn direction(&self) -> &'static str {
+        match self.rules.direction {
+            SyncDirection::Both => "",
+            SyncDirection::Down => "down",
+            SyncDirection::Up => "up",
+        }
+    }
+
     async fn find(&self, (client, side): (&GridClient, Side)) -> Result<End, Problem> {
         let mut end = End::find(side, client, &self.subset.collection, &self.subset).await?;
         end.terms = end.terms_as_target(false).await?;
@@ -135,6 +157,12 @@ impl<'a> Job<'a> {
         let held = tenure.enter().await;
         let records = End::find(Side::Local, &state.client, &state::collection(), &self.subset).await?;
         let mut record = self.continued_record(&mut ends, &records, state).await?;
+        // One direction has left some keys alone.
+        if ![SyncDirection::Both, self.rules.direction]
+            .contains(&std::mem::replace(&mut record.direction, self.rules.direction))
+        {
+            record.sides.iter_mut().for_each(|followed| followed.positions.clear());
+        }
         record.origin.clone_from(&records.identity.origin);
         record.sides.iter_mut().zip(&ends).for_each(|(followed, end)| followed.update(&end.identity));
         state.update(|stored| *stored = record).await?;
@@ -146,11 +174,7 @@ impl<'a> Job<'a> {
         let rounds = Rounds::new(&pair, self.rules, self.driver);
         let run =
             Box::pin(async { if self.driver.once { rounds.once().await } else { rounds.follow().await } });
-        let direction = match self.rules.direction {
-            SyncDirection::Both => "",
-            SyncDirection::Down => "down",
-            SyncDirection::Up => "up",
-        };
+        let direction = self.direction();
         let run = Reporter { robot: &pair.ends[0], site: &pair.ends[1], direction, driver: self.driver }
             .during(run);
         match &self.site {

@@ -21,6 +21,7 @@ use super::plan::Step;
 use super::queue::{Change, Queue};
 use super::reconcile::{Clusters, Row, Search, Written};
 use super::rewind::Rewind;
+use super::shortened::Shortened;
 use super::side::SyncSide;
 use super::state::State;
 use super::tenure::Tenure;
@@ -46,6 +47,7 @@ pub(super) struct Link {
     pub(super) deferred: RefCell<Deferred>,
     transfers: Transfers,
     pub(super) has_left_a_key: Cell<bool>,
+    pub(super) shortened: Shortened,
 }
 
 pub(super) struct Pair<'a> {
@@ -192,7 +194,12 @@ impl<'a> Pair<'a> {
                 match self.link.transfers.prepare_put(end, key, (value, base), || self.step_aside(key)).await
                 {
                     Ok(None) => break,
-                    Ok(Some((transfer, delta))) => send(Some(transfer), Some(Put::value(delta))).await,
+                    Ok(Some((transfer, delta))) => {
+                        if step.if_revision.is_some() {
+                            self.queue.borrow_mut().stop_sharing(key);
+                        }
+                        send(Some(transfer), Some(Put::value(delta))).await
+                    }
                     Err(error) => Err(error),
                 };
             match sent {
@@ -200,6 +207,9 @@ impl<'a> Pair<'a> {
                 Err(error) if error.code() == Some(Code::NotFound) => {}
                 sent => return sent,
             }
+        }
+        if step.if_revision.is_some() {
+            self.queue.borrow_mut().stop_sharing(key);
         }
         send(None, step.value.clone().map(Put::from)).await
     }
@@ -358,6 +368,7 @@ impl Clusters for Pair<'_> {
             }
         });
         recorded.await?;
+        self.link.shortened.forget(self.state, key).await?;
         self.state.forget(key).await
     }
 
@@ -386,6 +397,10 @@ impl Clusters for Pair<'_> {
             return false;
         };
         local <= local_ms || self.ends[0].identity.drop_oldest
+    }
+
+    async fn expired_in_downtime(&self, key: &ObjectKey) -> Result<Option<u64>, Problem> {
+        self.link.shortened.find(self.state, key).await
     }
 
     fn now(&self) -> Uptime {

@@ -1,5 +1,7 @@
 //! How far a sync has read both sides. Stores that in the record, and derives the status from it.
 
+use std::collections::BTreeMap;
+
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::fleet;
 use odgm_shard_protocol::protocol::parameters::millis;
@@ -43,7 +45,9 @@ impl<'a> Positions<'a> {
         for (key, is_written) in
             stored.chain(pair.link.deferred.borrow().keys().map(|key| (key.clone(), [false; 2])))
         {
-            pair.queue.borrow_mut().add(key, Change { revisions: [UNKNOWN; 2], is_written, after: None });
+            pair.queue
+                .borrow_mut()
+                .add(key, Change { revisions: [UNKNOWN; 2], is_written, ..Change::default() });
         }
         let next = record.sides.each_ref().map(|side| side.positions.clone());
         Positions { pair, next, may_lack_events: true, stored_ms: 0, reported_ms: 0 }
@@ -162,8 +166,22 @@ impl<'a> Positions<'a> {
             it.problem = problem;
         });
         let deferred = self.pair.link.deferred.borrow();
-        let pending = open().filter(|(_, change, _)| change.revisions[SyncSide::Site as usize] > 0);
-        let pending = Vec::from_iter(pending.take(fleet::MAX_KEYS + 1).map(|(key, ..)| key.to_string()));
+        let mut lacking = BTreeMap::<_, Option<u64>>::new();
+        for (key, change, _) in open().filter(|(_, change, _)| change.revisions[SyncSide::Site as usize] > 0)
+        {
+            let passed = lacking.entry(key).or_default();
+            *passed = change.passed.max(*passed);
+        }
+        let mut revisions = Vec::from_iter(self.next[1].iter().map(|next| next.saturating_sub(1)));
+        let mut pending = Vec::new();
+        for (key, passed) in lacking {
+            let revision = &mut revisions[site.identity.meta.partition(&key.object).0 as usize];
+            match passed {
+                // A key that changes all the time would always be pending.
+                Some(passed) => *revision = passed.min(*revision),
+                None => pending.push(key.to_string()),
+            }
+        }
         status.with_report(|report| {
             report.refused = deferred.keys().len() as u64;
             report.refused_keys = deferred.keys().take(fleet::MAX_KEYS).map(ToString::to_string).collect();
@@ -172,7 +190,7 @@ impl<'a> Positions<'a> {
                     &site.identity.meta.incarnation,
                     site.identity.origin.as_deref().unwrap_or_default(),
                 );
-                report.revisions = self.next[1].iter().map(|next| next.saturating_sub(1)).collect();
+                report.revisions = revisions;
                 report.pending = pending;
             }
         });

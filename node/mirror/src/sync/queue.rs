@@ -28,6 +28,8 @@ pub(super) struct Change {
     pub(super) is_written: [bool; 2],
     /// A time before all of them, or `None` if they are from before this attempt.
     pub(super) after: Option<u64>,
+    /// The revision of the site that the last turn has passed on, if that was a moment ago.
+    pub(super) passed: Option<u64>,
 }
 
 impl Change {
@@ -36,6 +38,7 @@ impl Change {
             revisions: [0, 1].map(|side| self.revisions[side].max(other.revisions[side])),
             is_written: [0, 1].map(|side| self.is_written[side] || other.is_written[side]),
             after: self.after.min(other.after),
+            passed: self.passed.max(other.passed),
         }
     }
 
@@ -113,7 +116,8 @@ impl Queue {
             return;
         }
         let earlier = self.remove(&key).or_else(|| Some(self.paused.remove(&key)?.0));
-        let all = earlier.map_or(change, |earlier| earlier.and(change));
+        let mut all = earlier.map_or(change, |earlier| earlier.and(change));
+        all.passed = all.passed.max(self.equal.get(&key).map(|revisions| revisions[1]));
         self.numbers += 1;
         let is_from_site = all.is_written[SyncSide::Site as usize];
         let rank = Rank { is_new: change.after.is_some(), is_from_site, number: self.numbers };
@@ -148,13 +152,16 @@ impl Queue {
         }
         if self.waiting.get(key).is_some_and(|(_, change)| change.is_within(revisions)) {
             self.remove(key);
+        } else if let Some((_, change)) = self.waiting.get_mut(key) {
+            change.passed = Some(revisions[1]);
         }
         self.equal.insert(key.clone(), revisions);
     }
 
     /// Ends a turn that has to be repeated at a time, or when the key changes.
     pub(super) fn pause(&mut self, key: &ObjectKey, pause: Pause, until: u64) {
-        let Some(Turn { change, .. }) = self.running.remove(key) else { return };
+        let Some(Turn { mut change, .. }) = self.running.remove(key) else { return };
+        change.passed = None;
         self.equal.remove(key);
         match self.waiting.get_mut(key) {
             Some((_, later)) => *later = change.and(*later),
@@ -174,12 +181,20 @@ impl Queue {
         }
     }
 
+    /// Starts no further keys of the object, whose writes would fail the condition of this one.
+    pub(super) fn stop_sharing(&mut self, key: &ObjectKey) {
+        if let Some(turn) = self.running.get_mut(key).filter(|turn| turn.access == Access::Shared) {
+            turn.access = Access::Undecided;
+        }
+    }
+
     /// Lets other keys pass one whose value takes many requests.
     pub(super) fn step_aside(&mut self, key: &ObjectKey) {
         self.share(key);
         let has_room = self.turns_in(Lane::Long) < LONG_TURNS;
         if let Some(turn) = self.running.get_mut(key).filter(|_| has_room) {
             turn.lane = Lane::Long;
+            turn.change.passed = None;
         }
     }
 

@@ -99,6 +99,8 @@ pub(super) trait Clusters {
     fn reserve(&self, object: &ObjectId) -> bool;
     /// Returns whether both sides keep a sample by their own retention, and the local one may have removed it.
     fn is_past_retention(&self, key: &ObjectKey, local_ms: u64) -> bool;
+    /// Returns the commit time of a local write that has shortened a TTL, if that has run out across a restart.
+    async fn expired_in_downtime(&self, key: &ObjectKey) -> Result<Option<u64>, Problem>;
     fn now(&self) -> Uptime;
 }
 
@@ -244,6 +246,11 @@ impl<C: Clusters> Reconciler<'_, C> {
             None => row.agreed.clone(),
         };
         let local = self.clusters.read(SyncSide::Local, key, None).await?;
+        let agreed_here = agreed.stamp(SyncSide::Local);
+        if local.value.is_none() && agreed.base != Base::Absent && local.overdue_ms(agreed_here).is_none() {
+            agreed.times.is_displaced |=
+                self.clusters.expired_in_downtime(key).await?.is_some_and(|put| put > agreed_here.written);
+        }
         let similar = if let Base::Object(base) = &agreed.base { Some(base) } else { local.value.as_ref() };
         let site = self.clusters.read(SyncSide::Site, key, similar).await?;
         let versions = [local, site];
@@ -256,9 +263,10 @@ impl<C: Clusters> Reconciler<'_, C> {
                     let mark = if row.stored == 0 {
                         rewind.seen(&key.object)
                     } else {
-                        settled.or_else(|| agreed.times.site.filter(|_| side == SyncSide::Site))
+                        settled.or(agreed.times.site)
                     };
-                    let is_included = mark.is_some_and(|mark| rewind.includes(&key.object, mark));
+                    let is_included =
+                        side == SyncSide::Site && rewind.includes_base(&key.object, mark, &mut agreed);
                     overruled.extend(rewind.rebase(side, is_included, &mut agreed, &versions));
                 }
                 // A row of version 0.3 has a deadline by the wall clock, and no commit time.

@@ -5,6 +5,7 @@ use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use serde::{Deserialize, Serialize};
 
 use super::rewind::{Kinship, Rewind};
+use super::side::SyncDirection;
 
 /// Number of earlier origins that are remembered for a side.
 const ORIGINS: usize = 16;
@@ -22,6 +23,8 @@ pub(super) struct Record {
     /// For each of them, the sides on which it was seen to change.
     #[serde(default)]
     pub(super) written: Vec<[bool; 2]>,
+    #[serde(default)]
+    pub(super) direction: SyncDirection,
 }
 
 impl Record {

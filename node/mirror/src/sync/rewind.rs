@@ -5,7 +5,9 @@
 use odgm_shard_protocol::model::Ancestor;
 use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::parameters::hex_16;
+use odgm_shard_server::codec;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::merge::{Base, Loss};
 use super::side::SyncSide;
@@ -71,8 +73,18 @@ impl Rewind {
         Some(Mark { incarnation: hex_16(&self.seen.incarnation)?, revision: self.seen.revision_of(object)? })
     }
 
+    /// Returns whether the new data of the site includes the base, which was agreed at `mark`. If not, remembers that mark.
+    pub(super) fn includes_base(&self, object: &ObjectId, mark: Option<Mark>, agreed: &mut Agreed) -> bool {
+        let base = xxh3_64(&codec::encode(&agreed.base));
+        let former = agreed.times.former_site.filter(|(_, hash)| *hash == base).map(|(mark, _)| mark);
+        let is_included = former.into_iter().chain(mark).any(|mark| self.includes(object, mark));
+        agreed.times.former_site =
+            former.or(mark).filter(|_| !is_included && agreed.base != Base::Absent).map(|mark| (mark, base));
+        is_included
+    }
+
     /// Returns whether the new data has all changes of an object up to a point of the old.
-    pub(super) fn includes(&self, object: &ObjectId, mark: Mark) -> bool {
+    fn includes(&self, object: &ObjectId, mark: Mark) -> bool {
         // Nothing is certain across a loss of writes. The backup of a damaged node has an unrelated origin.
         let mut complete = self
             .ancestors

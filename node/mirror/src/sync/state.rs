@@ -150,7 +150,7 @@ impl State {
         })
     }
 
-    async fn find(&self, suffix: &str) -> Result<Option<Found>, Problem> {
+    pub(super) async fn find(&self, suffix: &str) -> Result<Option<Found>, Problem> {
         self.client
             .find(&collection(), &self.subset.key(suffix), Consistency::Strongest)
             .await
@@ -161,7 +161,7 @@ impl State {
         self.client.put(&collection(), &self.subset.key(suffix), put, None).await.map(drop).at(Side::Local)
     }
 
-    async fn delete(&self, suffix: &str) -> Result<(), Problem> {
+    pub(super) async fn delete(&self, suffix: &str) -> Result<(), Problem> {
         self.client
             .delete(&collection(), &self.subset.key(suffix), None, None)
             .await

@@ -81,6 +81,8 @@ pub(super) struct Transfers {
     down: Way,
     /// What has arrived of unfinished downloads.
     received: RefCell<BTreeMap<ObjectKey, (DeltaId, Vec<u8>)>>,
+    /// The last complete uploads.
+    staged: RefCell<[DeltaId; 8]>,
 }
 
 impl Transfers {
@@ -169,23 +171,27 @@ impl Transfers {
         if delta.len() <= self.up.unsplit() {
             return Ok(Some((Transfer::Put(id), delta)));
         }
+        let stage = async |offset: usize, size| {
+            end.client
+                .transfer(&end.name, key, &Transfer::Stage(id, offset), delta.slice(offset..offset + size))
+                .await
+        };
+        let length = |held: Bytes| serde_json::from_slice::<usize>(&held).map_err(|_| malformed());
+        // After a condition has failed, the node usually still holds the delta.
+        if self.staged.borrow().contains(&id) && length(stage(0, 0).await?)? == delta.len() {
+            return Ok(Some((Transfer::Put(id), Bytes::new())));
+        }
         is_long();
         let _admitted = self.up.admit(delta.len()).await;
         let mut offset = 0;
         while offset < delta.len() {
-            let stage = async |size| {
-                end.client
-                    .transfer(
-                        &end.name,
-                        key,
-                        &Transfer::Stage(id, offset),
-                        delta.slice(offset..offset + size),
-                    )
-                    .await
-            };
-            let held = self.up.next_part(end, delta.len() - offset, stage).await?;
-            offset = serde_json::from_slice(&held).map_err(|_| malformed())?;
+            offset = length(
+                self.up.next_part(end, delta.len() - offset, async |size| stage(offset, size).await).await?,
+            )?;
         }
+        let mut staged = self.staged.borrow_mut();
+        staged.rotate_right(1);
+        staged[0] = id;
         Ok(Some((Transfer::Put(id), Bytes::new())))
     }
 }

@@ -108,6 +108,9 @@ pub(super) struct Times {
     written: [u64; 2],
     /// A point of the site's history that includes everything that the base has from there.
     pub(super) site: Option<Mark>,
+    /// The same for the site before a loss of data, with the hash of the base at that time. Robots refill an empty
+    /// site before an operator restores it.
+    pub(super) former_site: Option<(Mark, u64)>,
     /// The commit time of the sync's last write to the site, if no other writer has had a part in that value.
     pub(super) uploaded: u64,
     /// Whether the local side may lack the key although no client has deleted it, so that it is copied again.
@@ -133,7 +136,9 @@ impl Agreed {
 
     /// Records that the other side has everything of this version.
     pub(super) fn adopt(&mut self, side: SyncSide, version: &Version) {
-        self.base = Base::of(version.value.as_ref());
+        let base = Base::of(version.value.as_ref());
+        self.times.former_site.take_if(|_| self.base != base && self.base != Base::Absent);
+        self.base = base;
         self.is_doubtful = false;
         self.times.is_displaced = false;
         self.set_stamp(side, version.stamp);

@@ -35,11 +35,11 @@ struct Progress {
 pub(super) async fn run(client: &GridClient, common: &Common, key: &KeyArgument) -> Result<(), Failure> {
     let started = Instant::now();
     let mut target = None;
-    let mut progress = Box::pin(check(client, key, &mut target)).await?;
+    let mut progress = Box::pin(check(client, common.output, key, &mut target)).await?;
     while !progress.missing.is_empty() {
         let next = Box::pin(async {
             tokio::time::sleep((started.elapsed() / 10).clamp(MIN_PAUSE, MAX_PAUSE)).await;
-            Box::pin(check(client, key, &mut target)).await
+            Box::pin(check(client, common.output, key, &mut target)).await
         });
         match tokio::time::timeout(common.timeout.saturating_sub(started.elapsed()), next).await {
             Ok(Ok(now)) => progress = now,
@@ -59,10 +59,11 @@ fn may_pass(error: &ClientError) -> bool {
 
 async fn check(
     client: &GridClient,
+    format: Format,
     key: &KeyArgument,
     target: &mut Option<Target>,
 ) -> Result<Progress, Failure> {
-    match Box::pin(update_target(client, key, target)).await {
+    match Box::pin(update_target(client, format, key, target)).await {
         Err(error) if error.code() == Some(Code::WrongPartition) => {}
         updated => updated?,
     }
@@ -73,6 +74,7 @@ async fn check(
 /// target if the history changes during the read.
 async fn update_target(
     client: &GridClient,
+    format: Format,
     KeyArgument { collection, key, .. }: &KeyArgument,
     target: &mut Option<Target>,
 ) -> Result<(), ClientError> {
@@ -83,6 +85,11 @@ async fn update_target(
     }
     *target = None;
     let found = client.find(collection, key, Consistency::Strongest).await?;
+    if found.is_none() && format == Format::Text {
+        output::say(&format!(
+            "{collection}/{key} does not exist; waiting until the robots have seen any delete of it"
+        ));
+    }
     let mut list = client.list(Selected {
         collection: collection.clone(),
         pattern: format!("{}/**", key.object),

@@ -44,10 +44,20 @@ fn since_epoch(text: &str) -> Option<Duration> {
             Some(Duration::new(seconds, format!("{fraction:0<9.9}").parse().ok()?))
         }
         _ => {
-            let time = humantime::parse_rfc3339_weak(text.strip_suffix("+00:00").unwrap_or(text)).ok()?;
-            time.duration_since(SystemTime::UNIX_EPOCH).ok()
+            let (local, offset) = split_offset(text).unwrap_or((text, 0));
+            let time =
+                humantime::parse_rfc3339_weak(local).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+            Some(Duration::new(time.as_secs().checked_add_signed(-offset)?, time.subsec_nanos()))
         }
     }
+}
+
+/// Returns a time without its offset from UTC, such as `+01:00` or `-0530`, and that offset in seconds.
+fn split_offset(text: &str) -> Option<(&str, i64)> {
+    let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
+    let offset: i64 = Some(offset.replacen(':', "", 1)).filter(|digits| digits.len() == 5)?.parse().ok()?;
+    (offset.abs() < 2400 && offset.abs() % 100 < 60)
+        .then_some((local, offset / 100 * 3600 + offset % 100 * 60))
 }
 
 #[cfg(test)]
@@ -55,12 +65,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_utc_or_unix_seconds() {
+    fn a_time_is_rfc_3339_or_unix_seconds() {
         let object = ObjectId::parse("a").unwrap();
-        for text in ["60.25", "60.2500000009", "1970-01-01T00:01:00.25Z", "1970-01-01 00:01:00.25+00:00"] {
+        for text in [
+            "60.25",
+            "60.2500000009",
+            "1970-01-01T00:01:00.25Z",
+            "1970-01-01 00:01:00.25+00:00",
+            "1970-01-01T05:31:00.25+05:30",
+            "1970-01-01T00:00:00.25-0001",
+        ] {
             assert_eq!(key(&object, text).unwrap().to_string(), "a/0000003c40000000", "{text}");
         }
-        for text in ["noon", "-1", "1.8e9", "1800000000000", "2026-12-01T08:00:00+02:00"] {
+        for text in ["noon", "-1", "1.8e9", "1800000000000", "2026-12-01T08:00:00+02:60"] {
             assert!(key(&object, text).is_err(), "{text}");
         }
     }

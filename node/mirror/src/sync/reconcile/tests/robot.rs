@@ -185,6 +185,10 @@ impl Clusters for Robot<'_> {
         false
     }
 
+    async fn expired_in_downtime(&self, _: &ObjectKey) -> Result<Option<u64>, Problem> {
+        Ok(None)
+    }
+
     fn now(&self) -> Uptime {
         Uptime { boot: 1, ms: self.world.borrow().elapsed_ms }
     }
