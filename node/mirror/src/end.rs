@@ -1,5 +1,6 @@
 //! The source or the target collection, in the incarnation that an attempt works with.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,8 @@ use crate::terms::Terms;
 
 /// How long a copy waits for an unavailable partition before the problem is reported.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
+/// Shorter than the delay after which zenoh repeats a failed attempt to connect.
+const LINK_CHECK: Duration = Duration::from_millis(500);
 /// Size of the events that wait to be written, for all partitions together.
 const FEED_BYTES: usize = 32 << 20;
 
@@ -171,6 +174,18 @@ impl End {
             .session()
             .watch(&nodes.expect("the root is a valid key"), Arc::new(move |_, _| changed()));
         watch.map_err(ClientError::from).at(self.side)
+    }
+
+    /// Like [`End::watch_nodes`], but only for the connection, because a watch sends a query every second.
+    pub(crate) async fn watch_link(&self, changed: impl Fn()) -> Infallible {
+        let session = self.client.session();
+        let mut known = session.connections();
+        loop {
+            odgm_transport::uptime::pause(LINK_CHECK).await;
+            if std::mem::replace(&mut known, session.connections()) != known {
+                changed();
+            }
+        }
     }
 
     pub(crate) async fn feed(&self, partition: Partition, from: Place) -> Result<Feed, Problem> {

@@ -28,3 +28,8 @@ pub struct Source {
     /// A description for operators.
     pub address: String,
 }
+
+/// Returns whether the record of a mirror was written after the promotion of its target.
+pub fn follows_promotion(record: &[u8]) -> bool {
+    serde_json::from_slice::<serde_json::Value>(record).is_ok_and(|record| record["is_client"] == true)
+}

@@ -7,6 +7,7 @@ use odgm_shard_protocol::protocol::Code;
 use odgm_transport::KeyExpr;
 
 use crate::problem::{At, Problem, Retry, Side};
+use crate::stored::follows_promotion;
 
 /// Leaves space in an id for the name of a collection and a suffix.
 const MAX_PREFIX_BYTES: usize = 128;
@@ -86,10 +87,7 @@ impl Subset {
         if role == CollectionRole::Standby {
             return Ok(());
         }
-        let has_ended = |found: &Found| {
-            let record = serde_json::from_slice::<serde_json::Value>(&found.value).unwrap_or_default();
-            role == CollectionRole::Promoted && record["is_client"] != true
-        };
+        let has_ended = |found: &Found| role == CollectionRole::Promoted && !follows_promotion(&found.value);
         let shorter = self.prefix.char_indices().map(async |(length, _)| {
             let key = Subset::new(&self.collection, Some(&self.prefix[..length])).key("");
             let found = visible(client.find(records, &key, Consistency::Strongest).await);

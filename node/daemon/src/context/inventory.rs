@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use odgm_node_mirror::board::Board;
-use odgm_shard_protocol::model::CollectionRole;
-use odgm_shard_protocol::object::{CollectionName, GroupId};
+use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::replication::{MaintainedBy, Role};
 use odgm_shard_server::state::census::Census;
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -62,16 +62,7 @@ impl InventoryCache {
             let (cache, groups, records) = (self.clone(), groups.clone(), member.records());
             let reading = tokio::task::spawn_blocking(move || {
                 let (_turn, began) = (turn, Instant::now());
-                let mut inventory = read(&replicas);
-                // The record of a mirror outlives its collection, and the promotion that ends the mirror.
-                inventory.mirrors.retain(|mirror| {
-                    let name = CollectionName::parse(&mirror.collection).ok();
-                    name.and_then(|name| records.collections.get(&name)).is_some_and(|it| {
-                        mirror.is_sync
-                            || mirror.objects.as_deref() != Some("")
-                            || it.record.role() != CollectionRole::Promoted
-                    })
-                });
+                let mut inventory = read(&replicas, &records);
                 mirrors::refresh(
                     &mut inventory.mirrors,
                     &cache.board.lock().unpoisoned(),
@@ -93,7 +84,7 @@ impl InventoryCache {
 }
 
 /// Reads the small partitions first, so that the large ones share what those leave of the budget.
-fn read(replicas: &[Arc<RunningReplica>]) -> Inventory {
+fn read(replicas: &[Arc<RunningReplica>], records: &ClusterMap) -> Inventory {
     let ordered = replicas
         .iter()
         .filter(|it| it.replica.state.capabilities().maintained_by == MaintainedBy::ServingReplica);
@@ -115,7 +106,7 @@ fn read(replicas: &[Arc<RunningReplica>]) -> Inventory {
         }
         let (now_ms, limit) =
             (time.unix_ms.saturating_sub(time.ahead_ms), OBJECTS.saturating_sub(found.len()));
-        found.extend(mirrors::read(&running.collection, &view, now_ms, limit).unwrap_or_default());
+        found.extend(mirrors::read(&running.collection, &view, records, now_ms, limit).unwrap_or_default());
     }
     let naming = collections.values().filter(|census| census.locks.held + census.queue.failed > 0).count();
     for census in collections.values_mut() {

@@ -4,8 +4,11 @@
 use std::time::Duration;
 
 use odgm_node_mirror::board::{Board, Objects};
+use odgm_node_mirror::stored::follows_promotion;
 pub use odgm_node_mirror::stored::{MIRROR_STATE, STATUS_SUFFIX, Source, StoredStatus};
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::state::{ObjectView, Selection};
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +47,7 @@ pub struct Mirror {
 pub(crate) fn read(
     collection: &CollectionName,
     view: &ObjectView,
+    records: &ClusterMap,
     now_ms: u64,
     limit: usize,
 ) -> odgm_shard_server::Result<Vec<Mirror>> {
@@ -59,7 +63,8 @@ pub(crate) fn read(
         if let Some(id) = key.object.as_str().strip_suffix(suffix)
             && let Ok(status) = serde_json::from_slice(&record.value.payload)
         {
-            mirrors.push(Mirror { is_sync: !suffix.is_empty(), ..describe(id, &status, now_ms) });
+            let mirror = Mirror { is_sync: !suffix.is_empty(), ..describe(id, &status, now_ms) };
+            mirrors.extend(is_current(&mirror, &record.value.payload, records).then_some(mirror));
         }
         bytes += record.value.payload.len();
         if bytes > limit * RECORD_BYTES {
@@ -67,6 +72,15 @@ pub(crate) fn read(
         }
     }
     Ok(mirrors)
+}
+
+/// A record outlives its collection, and the promotion that ends its mirror.
+fn is_current(mirror: &Mirror, record: &[u8], records: &ClusterMap) -> bool {
+    let collection =
+        CollectionName::parse(&mirror.collection).ok().and_then(|name| records.collections.get(&name));
+    collection.is_some_and(|it| {
+        mirror.is_sync || it.record.role() != CollectionRole::Promoted || follows_promotion(record)
+    })
 }
 
 /// Replaces the stored status of each sync by a later notice.

@@ -121,11 +121,16 @@ async fn checkpoint(
 /// Fails as soon as another collection answers after an interruption.
 async fn confirm_target(Prepared { target, .. }: &Prepared) -> Result<(), Problem> {
     let (interrupted, mut interruptions) = watch::channel(());
-    let _nodes = target.watch_nodes(move || interrupted.send_replace(()))?;
-    while interruptions.changed().await.is_ok() {
-        target.check_identity().await?;
+    let checks = async {
+        while interruptions.changed().await.is_ok() {
+            target.check_identity().await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        never = target.watch_link(|| interrupted.send_replace(())) => match never {},
+        ended = checks => ended,
     }
-    std::future::pending().await
 }
 
 /// Completes after a step of the wall clock, which falsifies the deadlines that are in flight. Their partitions are

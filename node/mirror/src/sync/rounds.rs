@@ -92,10 +92,7 @@ impl<'a> Rounds<'a> {
     /// Returns only with a problem.
     pub(super) async fn follow(&self) -> Result<(), Problem> {
         // The session connects again by itself, but has then missed events.
-        let _nodes = self.pair.ends.each_ref().map(|end| {
-            let status = self.driver.status.clone();
-            end.watch_nodes(move || status.check_wanted.notify_one())
-        });
+        let link = self.pair.ends[1].watch_link(|| self.driver.status.check_wanted.notify_one());
         let Err(problem) = tokio::select! {
             biased;
             ended = self.listen(SyncSide::Local) => ended,
@@ -103,6 +100,7 @@ impl<'a> Rounds<'a> {
             ended = self.check() => ended,
             ended = self.work() => ended,
             ended = self.resume_paused() => ended,
+            never = link => match never {},
         };
         Err(problem)
     }
