@@ -11,6 +11,7 @@ import random
 import statistics
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -20,6 +21,7 @@ import odgm
 from nodes import Node, Proxy, running, until
 
 ROBOTS, CHANGES, IDLE_SECONDS = 300, 7, 120
+ALL_IDLE = threading.Barrier(len(sys.argv[1:]), timeout=900)
 
 
 def node_of(program: str, directory: str, name: str, link: Proxy | None = None, robots: int = 0) -> Node:
@@ -68,6 +70,7 @@ def measure(program: str) -> None:
         copies = stack.enter_context(odgm.connect(fleet.endpoint, timeout=60)).collection("twins")
         while copies.count("*") < ROBOTS:
             time.sleep(1)
+        ALL_IDLE.wait()
         time.sleep(30)
         seconds, sent = processor_seconds(site), traffic(link)
         time.sleep(IDLE_SECONDS)
