@@ -1,5 +1,7 @@
 //! The session interface, implemented by both zenoh and the simulated network.
 
+mod source;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+pub use self::source::{PublisherId, Source};
 use crate::{KeyExpr, Result};
 
 /// The commit time of a sample: an NTP64 time and the id of the clock that produced it.
@@ -223,6 +226,8 @@ pub trait Responder: Send + Sync + Debug {
 pub type QueryHandler = Arc<dyn Fn(Query) + Send + Sync>;
 /// Called for each sample on the session's receiving thread. Must not block.
 pub type SampleHandler = Arc<dyn Fn(Sample) + Send + Sync>;
+/// Like [`SampleHandler`], with the source if the sample is numbered.
+pub type SourcedHandler = Arc<dyn Fn(Sample, Option<Source>) + Send + Sync>;
 /// Called with a key and whether it is alive, on the session's receiving thread. Must not block.
 pub type LivenessHandler = Arc<dyn Fn(KeyExpr<'static>, bool) + Send + Sync>;
 
@@ -274,6 +279,35 @@ pub trait Session: Send + Sync + Debug {
 
     /// Watches presence: reports the existing keys first, then changes.
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>>;
+
+    /// Like [`Session::subscribe`], with the source of each sample.
+    fn subscribe_with_sources(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: SourcedHandler,
+    ) -> Result<Box<dyn Declaration>> {
+        self.subscribe(key, Arc::new(move |sample| handler(sample, None)))
+    }
+
+    /// Like [`Session::watch`], for the tokens of all publishers whose samples this session receives.
+    fn watch_publishers(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: LivenessHandler,
+    ) -> Result<Box<dyn Declaration>> {
+        self.watch(key, handler)
+    }
+
+    /// Queries the caches of such publishers with the key, parameters and timeout of `call`. The handler receives the
+    /// samples, whatever their keys, and is dropped when the query ends. May block as [`Session::call`] does.
+    fn query_cache(&self, _call: Call, _handler: SourcedHandler) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns whether a router is connected to this session directly.
+    fn has_router(&self) -> bool {
+        false
+    }
 
     /// Returns whether sending may block the thread for seconds: true for a real network, false for a
     /// simulation.

@@ -21,9 +21,10 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::Wait;
+use zenoh::config::WhatAmI;
 use zenoh::internal::runtime::Runtime;
 use zenoh::qos::CongestionControl;
-use zenoh::query::{ConsolidationMode, QueryTarget, Selector};
+use zenoh::query::{ConsolidationMode, QueryTarget, ReplyKeyExpr, Selector};
 use zenoh::sample::Locality;
 
 use self::clients::{ClientWatch, ConnectionLimits};
@@ -46,7 +47,7 @@ use crate::options::{Mode, SessionOptions};
 use crate::relay::{Aliases, Gateway, LocalSocket, Tunnels};
 use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
-    SampleHandler, Session,
+    SampleHandler, Session, SourcedHandler,
 };
 use crate::timer::BoxFuture;
 use crate::unpoisoned::Unpoisoned;
@@ -429,14 +430,47 @@ impl Session for ZenohSession {
     }
 
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {
+        self.subscribe_with_sources(key, Arc::new(move |sample, _| handler(sample)))
+    }
+
+    fn subscribe_with_sources(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: SourcedHandler,
+    ) -> Result<Box<dyn Declaration>> {
         let subscriber = self
             .session
             .declare_subscriber(wire::carried(key)?)
             .allowed_origin(Locality::Remote)
-            .callback(move |sample| handler(convert::sample(sample)))
+            .callback(move |sample| handler(convert::sample(&sample), convert::source(&sample)))
             .wait()
             .map_err(session_error)?;
         Ok(declared(subscriber))
+    }
+
+    fn query_cache(&self, call: Call, handler: SourcedHandler) -> Result<()> {
+        wire::check_key(&call.key)?;
+        self.session
+            .get(Selector::owned(call.key, call.parameters))
+            .target(QueryTarget::All)
+            .allowed_destination(Locality::Remote)
+            .consolidation(ConsolidationMode::None)
+            .accept_replies(ReplyKeyExpr::Any)
+            .timeout(call.timeout)
+            .callback(move |reply| {
+                if let Ok(sample) = reply.result() {
+                    handler(convert::sample(sample), convert::source(sample));
+                }
+            })
+            .wait()
+            .map_err(session_error)
+    }
+
+    fn has_router(&self) -> bool {
+        self.links.transports().iter().any(|(_, it)| {
+            it.get_whatami().is_ok_and(|kind| kind == WhatAmI::Router)
+                && it.get_links().is_ok_and(|links| !links.is_empty())
+        })
     }
 
     fn announce(&self, key: &KeyExpr<'static>) -> Result<Box<dyn Declaration>> {

@@ -7,7 +7,7 @@ use zenoh::bytes::{Encoding, ZBytes};
 use zenoh::sample::SampleKind;
 use zenoh::time::{NTP64, Timestamp as ZenohTimestamp, TimestampId};
 
-use crate::session::{Congestion, ErrorReply, Priority, Reply, Sample, Timestamp};
+use crate::session::{Congestion, ErrorReply, Priority, PublisherId, Reply, Sample, Source, Timestamp};
 use crate::wire::encoding_text;
 use crate::{Error, Result};
 
@@ -58,7 +58,14 @@ fn timestamp(timestamp: &ZenohTimestamp) -> Timestamp {
     Timestamp { time: timestamp.get_time().as_u64(), clock: timestamp.get_id().to_le_bytes() }
 }
 
-pub(super) fn sample(sample: zenoh::sample::Sample) -> Sample {
+pub(super) fn source(sample: &zenoh::sample::Sample) -> Option<Source> {
+    let info = sample.source_info()?;
+    let session = u128::from_le_bytes(info.source_id().zid().to_le_bytes());
+    let publisher = PublisherId { session, entity: Some(info.source_id().eid()) };
+    Some(Source { publisher, number: info.source_sn() })
+}
+
+pub(super) fn sample(sample: &zenoh::sample::Sample) -> Sample {
     Sample {
         key: sample.key_expr().clone(),
         payload: match sample.kind() {
@@ -75,7 +82,7 @@ pub(super) fn sample(sample: zenoh::sample::Sample) -> Sample {
 /// encoding if it comes from the session and no encoding if it comes from an intermediate hop.
 pub(super) fn reply(reply: zenoh::query::Reply) -> Option<Reply> {
     match reply.into_result() {
-        Ok(accepted) => Some(Ok(sample(accepted))),
+        Ok(accepted) => Some(Ok(sample(&accepted))),
         Err(error) => {
             let payload = bytes(error.payload());
             let zenohs = [Encoding::ZENOH_STRING, Encoding::ZENOH_BYTES].contains(error.encoding());

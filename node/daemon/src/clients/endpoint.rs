@@ -21,7 +21,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
-    SampleHandler,
+    SampleHandler, SourcedHandler,
 };
 use odgm_transport::{Error, KeyExpr, Result, Session};
 
@@ -300,6 +300,26 @@ impl Session for ClientEndpoint {
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {
         let key = key.clone();
         Ok(Box::new(self.declare(Kind::Other, move |session| session.subscribe(&key, handler.clone()))?))
+    }
+
+    fn subscribe_with_sources(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: SourcedHandler,
+    ) -> Result<Box<dyn Declaration>> {
+        let key = key.clone();
+        Ok(Box::new(
+            self.declare(Kind::Other, move |session| session.subscribe_with_sources(&key, handler.clone()))?,
+        ))
+    }
+
+    fn query_cache(&self, call: Call, handler: SourcedHandler) -> Result<()> {
+        let Listener::Open(listener) = self.listener() else { return Ok(()) };
+        self.dialer.iter().chain([&listener]).try_for_each(|it| it.query_cache(call.clone(), handler.clone()))
+    }
+
+    fn has_router(&self) -> bool {
+        matches!(self.listener(), Listener::Open(session) if session.has_router())
     }
 
     fn announce(&self, key: &KeyExpr<'static>) -> Result<Box<dyn Declaration>> {
