@@ -62,7 +62,7 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use budget::{Budget, Limits};
-pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica};
+pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica, Withdrawal};
 pub use events::EventManager;
 pub(crate) use handover::DRAIN;
 pub use quota::Quota;

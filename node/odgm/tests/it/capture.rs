@@ -134,6 +134,24 @@ async fn captures_are_created_and_changed_at_run_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_last_sample_of_a_key_waits_for_the_write_rate() {
+    let collections = "collections=[{name: rated, partitions: 1, limits: {writes_per_second: 2}, capture: [{keys: rated/**}]}]";
+    let node = Node::start_with(None, &[collections]);
+    let client = session(node.endpoint()).await;
+    eventually("the key is captured", async || {
+        put(&client, "rated/a", "first").await;
+        !values(&client, "rated/a").await.is_empty()
+    })
+    .await;
+    for number in 0..=200 {
+        put(&client, "rated/a", &number.to_string()).await;
+    }
+    eventually("the last sample is stored", async || values(&client, "rated/a").await["rated/a"] == "200")
+        .await;
+    assert!(dropped(&node, "rated", "quota") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn samples_are_thinned_out_and_expire_and_drops_are_counted() {
     let collections = "collections=[
         {name: slow, partitions: 1, capture: [{keys: slow/**, every: 1h}, {keys: brief/**, ttl: 1s}]},
@@ -159,7 +177,8 @@ async fn samples_are_thinned_out_and_expire_and_drops_are_counted() {
     {
         put(&client, key, value).await;
     }
-    assert_eq!(Vec::from_iter(values(&client, "small/**").await.into_values()), ["first", "2"]);
+    // The sample that is too large outdates the value of `small/a`.
+    assert_eq!(Vec::from_iter(values(&client, "small/**").await.into_values()), ["2"]);
     assert_eq!(
         ["quota", "invalid_value", "key_too_long"].map(|reason| dropped(&node, "small", reason)),
         [1; 3]

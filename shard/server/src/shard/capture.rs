@@ -5,21 +5,29 @@
 //! change, so a replica that starts serving has exactly the samples that its predecessor did not commit. A command
 //! waits for the earlier samples of its keys, so none of them is written after it.
 //!
+//! The serving replica also fetches the samples that it missed from the caches of advanced publishers, and withdraws a
+//! value whose successor cannot be stored.
+//!
 //! # Life of a sample
 //! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
 
 mod backlog;
 pub(super) mod inbox;
+mod known;
 mod publishers;
 mod reads;
+mod recovery;
+mod rmw;
 mod router;
 mod sample;
 mod series;
 mod task;
 mod wanted;
 mod wildcard;
+mod withdrawn;
 mod writes;
 
 pub use self::inbox::CaptureInbox;
 pub use self::router::{CaptureRouter, CapturingReplica};
 pub(super) use self::task::run;
+pub use self::withdrawn::Withdrawal;

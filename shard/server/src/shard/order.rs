@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use odgm_shard_protocol::protocol::Refusal;
 use tokio::sync::Mutex;
 
 use super::capture::inbox::CaptureInbox;
@@ -29,6 +30,11 @@ impl WriteOrder {
     /// Returns whether a command that is not applied yet may make an object claimable.
     pub(super) fn may_bring_work(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0
+    }
+
+    /// See [`CaptureInbox::admit_command`].
+    pub(super) fn admit(&self, operation: &Operation) -> Result<(), Refusal> {
+        self.inbox.get().filter(|inbox| inbox.is_capturing()).map_or(Ok(()), |it| it.admit_command(operation))
     }
 
     /// Waits until an operation may be proposed, which the caller must do before it yields.

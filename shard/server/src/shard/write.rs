@@ -119,6 +119,7 @@ impl<R: Runtime> RequestHandler<R> {
     /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
     pub(super) async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
         let arrived = R::uptime();
+        self.order.admit(&command.operation)?;
         let _in_flight = self.order.enter(&command.operation).await.map_err(refusal::of)?;
         // The replica checks this too, but does not know how long the command has waited here.
         if self.state.is_stale(arrived) {

@@ -106,7 +106,7 @@ impl<'a> SampleReader<'a> {
         Ok(Some(start))
     }
 
-    fn scan(self, times: Range<u64>, direction: Direction) -> Result<Samples<'a>> {
+    pub(crate) fn scan(self, times: Range<u64>, direction: Direction) -> Result<Samples<'a>> {
         let SampleReader { view, selection, after, check } = self;
         let (data, visibility) = (view.healthy()?, &view.visibility);
         let nothing: Samples<'a> = Box::new(std::iter::empty());

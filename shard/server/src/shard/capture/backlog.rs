@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
-use super::sample::HeldSample;
+use super::sample::{DropReason, HeldSample};
 use super::wildcard::Wildcard;
 use crate::planted::{Bug, planted};
 use crate::state::Step;
@@ -31,6 +31,8 @@ pub(super) struct Taken {
     pub(super) step: Step,
     /// See [`HeldSample::is_expanded`].
     pub(super) is_expanded: bool,
+    /// See [`HeldSample::dropped`].
+    pub(super) dropped: Option<DropReason>,
 }
 
 #[derive(Debug, Default)]
@@ -269,9 +271,22 @@ impl Backlog {
             if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
                 state.quiet_until = now + every;
             }
-            Some(Taken { number, step: sample.step(), is_expanded: sample.is_expanded() })
+            Some(Taken {
+                number,
+                step: sample.step(),
+                is_expanded: sample.is_expanded(),
+                dropped: sample.dropped,
+            })
         };
         places.into_iter().filter_map(take).collect()
+    }
+
+    /// Returns the key of a sample, unless a later sample of that key is in flight too.
+    pub(super) fn key_if_last(&self, number: Number) -> Option<ObjectKey> {
+        let key = &self.samples.get(number).filter(|sample| !sample.is_expanded())?.key;
+        let held = &self.keys.get(key)?.held;
+        let next = held.get(held.partition_point(|other| *other <= number));
+        next.is_none_or(|next| self.samples.due(*next).is_some()).then(|| key.clone())
     }
 
     /// Releases a sample that was stored or rejected.

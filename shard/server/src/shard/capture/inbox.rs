@@ -1,6 +1,8 @@
 //! What one replica's capture task works on: the backlog, the gets, and the commands that wait for samples. Called by
 //! zenoh's receiving threads and by the apply path, so it never waits for I/O.
 
+pub(super) mod advanced;
+
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 use std::time::Duration;
@@ -16,6 +18,7 @@ use super::backlog::{Backlog, Number};
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
 use super::wildcard::Wildcard;
+use super::withdrawn::Withdrawn;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
 use crate::ntp::unix_us;
@@ -37,11 +40,12 @@ const CLOCK_AHEAD: Duration = Duration::from_millis(500);
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
-/// serve. The second of each pair takes only a key's sole waiting sample, so that busy keys cannot exhaust it.
+/// serve. The second of each takes only a key's sole waiting sample, so that busy keys cannot exhaust it. The third
+/// takes the keys of dropped samples.
 #[derive(Debug, Clone)]
 pub(super) struct Budgets {
-    pub(super) serving: [Arc<Budget>; 2],
-    pub(super) holding: [Arc<Budget>; 2],
+    pub(super) serving: [Arc<Budget>; 3],
+    pub(super) holding: [Arc<Budget>; 3],
 }
 
 /// A get on captured keys.
@@ -53,8 +57,8 @@ pub(super) struct Get {
     pub(super) keys: KeyExpr<'static>,
     /// The stored key, if the query has no wildcard.
     pub(super) key: Option<ObjectKey>,
-    /// Present in the query of an advanced subscriber.
-    pub(super) publishers: Option<Arc<Publishers>>,
+    /// Whether an advanced subscriber asks for history.
+    pub(super) is_for_subscriber: bool,
     pub(super) _reservation: Reservation,
 }
 
@@ -94,7 +98,10 @@ pub struct CaptureInbox {
     pub(super) captures: watch::Sender<Vec<Arc<Capture>>>,
     /// Notified when there is new work.
     pub(super) filled: Notify,
-    pub(super) publishers: Arc<Publishers>,
+    /// Notified when a sample may have to be recovered.
+    pub(super) missed: Notify,
+    pub(super) withdrawn: Withdrawn,
+    publishers: Mutex<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
     received: Mutex<Received>,
@@ -105,18 +112,15 @@ pub struct CaptureInbox {
 }
 
 impl CaptureInbox {
-    pub(super) fn new(
-        counts: CollectionCounts,
-        budgets: Budgets,
-        publishers: Arc<Publishers>,
-        now: fn() -> Arrival,
-    ) -> Arc<Self> {
+    pub(super) fn new(counts: CollectionCounts, budgets: Budgets, now: fn() -> Arrival) -> Arc<Self> {
         Arc::new(CaptureInbox {
             collection: counts.collection.clone(),
             counts,
             captures: watch::Sender::default(),
             filled: Notify::new(),
-            publishers,
+            missed: Notify::new(),
+            withdrawn: Withdrawn::default(),
+            publishers: Mutex::default(),
             budgets,
             now,
             received: Mutex::default(),
@@ -150,6 +154,9 @@ impl CaptureInbox {
         }
         self.is_capturing.store(!captures.is_empty(), Ordering::Relaxed);
         self.captures.send_replace(captures.to_vec());
+        let is_captured = |key: &ObjectKey| captures.iter().any(|it| it.original_key(key).is_some());
+        self.publishers().retain(is_captured);
+        self.withdrawn.retain(is_captured);
     }
 
     pub(in crate::shard) fn is_capturing(&self) -> bool {
@@ -182,7 +189,7 @@ impl CaptureInbox {
             .unwrap_or_default()
     }
 
-    fn budgets(&self, role: Role) -> &[Arc<Budget>; 2] {
+    fn budgets(&self, role: Role) -> &[Arc<Budget>; 3] {
         if role == Role::Serving { &self.budgets.serving } else { &self.budgets.holding }
     }
 
@@ -213,15 +220,12 @@ impl CaptureInbox {
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
-    pub(super) fn offer_sample(
-        &self,
-        capture: &Capture,
-        key: ObjectKey,
-        value: Option<Value>,
-        time: Option<u64>,
-    ) {
+    fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>, time: Option<u64>) {
+        if capture.series.is_some() && value.is_none() {
+            return;
+        }
         let (role, bytes) = (self.role(), weight(value.as_ref()));
-        let ([shared, spare], (mut received, arrival)) = (self.budgets(role), self.arrive());
+        let ([shared, spare, _], (mut received, arrival)) = (self.budgets(role), self.arrive());
         let (mut sample, mut place) = (HeldSample::new(capture, key.clone(), value, arrival), None);
         if let Some(retention) = capture.series {
             let now = (self.now)().wall;
@@ -245,7 +249,10 @@ impl CaptureInbox {
             self.count_overload(role);
         };
         if sample.reservation.is_none() {
-            return self.count_overload(role);
+            if role == Role::Following || !self.hold_dropped(received, role, sample, DropReason::Overload) {
+                self.count_overload(role);
+            }
+            return;
         }
         received.backlog.add(sample);
         place.into_iter().for_each(|due| received.backlog.keep_place(&key, due));
@@ -253,15 +260,36 @@ impl CaptureInbox {
         self.filled.notify_one();
     }
 
+    /// Holds a sample without its value, so that the older value is withdrawn. Returns `false` if it does not fit.
+    fn hold_dropped(
+        &self,
+        mut received: MutexGuard<'_, Received>,
+        role: Role,
+        sample: HeldSample,
+        reason: DropReason,
+    ) -> bool {
+        let [.., keys] = self.budgets(role);
+        let reservation @ Some(_) = keys.reserve(weight(None)) else { return false };
+        received.backlog.add(HeldSample { value: None, dropped: Some(reason), reservation, ..sample });
+        self.filled.notify_one();
+        true
+    }
+
     pub(super) fn offer_wildcard(&self, capture: Arc<Capture>, keys: KeyExpr<'static>, value: Option<Value>) {
         let (role, bytes, fingerprint) =
             (self.role(), weight(value.as_ref()) + keys.len(), fingerprint(value.as_ref()));
+        let mut publishers = self.publishers();
         let (is_marked, (mut received, arrival)) = (self.marks_samples(), self.arrive());
-        let reserved = self.budgets(role).iter().find_map(|budget| budget.reserve(bytes));
+        let reserved = self.budgets(role)[..2].iter().find_map(|budget| budget.reserve(bytes));
         let Some(_reservation) = reserved.map(Arc::new) else { return self.count_overload(role) };
         let until = (role != Role::Serving).then_some(arrival.wall);
         let wildcard =
             Wildcard { capture, keys, value, fingerprint, arrival, until, after: None, _reservation };
+        publishers
+            .keys()
+            .iter()
+            .filter(|key| wildcard.matches(key))
+            .for_each(|key| publishers.supersede(key));
         received.backlog.add_wildcard(wildcard, is_marked);
         self.filled.notify_one();
     }
@@ -316,6 +344,7 @@ impl CaptureInbox {
             object: key.object.clone(),
             entry: key.entry.clone().filter(|_| !is_series),
         };
+        self.withdrawn.apply(changes, held_key);
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
         let (replay, mut received) = (self.replay(), self.lock());
         if is_marked {

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::inbox::{CaptureInbox, Get};
-use super::series;
 use super::wanted::{Wanted, parameter};
+use super::{rmw, series};
 use crate::Error;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -57,7 +57,7 @@ impl<R: Runtime> RequestHandler<R> {
         else {
             return;
         };
-        let publishers = subscribed.map(|_| inbox.publishers.clone());
+        let is_for_subscriber = subscribed.is_some();
         let (shard, is_wild) = (self.encoder.shard(), keys.contains('*'));
         let is_own =
             |key: &ObjectKey| capture.partitioner.partition(&key.object, shard.partitions) == shard.partition;
@@ -66,15 +66,25 @@ impl<R: Runtime> RequestHandler<R> {
             return;
         }
         match self.budget.reserve(query.key.len() + query.parameters.len() + GET_OVERHEAD_BYTES) {
-            Some(_reservation) => {
-                inbox.offer_get(Get { capture: capture.clone(), query, keys, key, publishers, _reservation })
-            }
+            Some(_reservation) => inbox.offer_get(Get {
+                capture: capture.clone(),
+                query,
+                keys,
+                key,
+                is_for_subscriber,
+                _reservation,
+            }),
             None => self.refuse(Plane::Data, query, refusal::busy("too many requests in flight")),
         }
     }
 
     /// Answers gets after one barrier.
-    pub(super) async fn answer_captured(self: Arc<Self>, gets: Vec<Get>, stop: CancellationToken) {
+    pub(super) async fn answer_captured(
+        self: Arc<Self>,
+        inbox: Arc<CaptureInbox>,
+        gets: Vec<Get>,
+        stop: CancellationToken,
+    ) {
         let timeout = self.limits.borrow().timeout;
         let this = self.clone();
         let barrier: BoxFuture<'static, _> = Box::pin(async move {
@@ -93,7 +103,7 @@ impl<R: Runtime> RequestHandler<R> {
         let (points, streams): (Vec<Get>, Vec<Get>) = gets.into_iter().partition(|get| {
             get.key.is_some()
                 && get.capture.series.is_none()
-                && get.publishers.is_none()
+                && !get.is_for_subscriber
                 && parameter(&get.query, "_time").is_none()
         });
         if !points.is_empty() {
@@ -108,7 +118,7 @@ impl<R: Runtime> RequestHandler<R> {
             })
             .await;
         }
-        let stream = |get| self.clone().stream_captured(get, horizon.clone(), stop.clone());
+        let stream = |get| self.clone().stream_captured(inbox.clone(), get, horizon.clone(), stop.clone());
         join_all(streams.into_iter().map(stream)).await;
     }
 
@@ -128,8 +138,14 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    async fn stream_captured(self: Arc<Self>, get: Get, horizon: Option<Horizon>, stop: CancellationToken) {
-        let wanted = match contain(|| Wanted::parse(&get, R::wall_clock())) {
+    async fn stream_captured(
+        self: Arc<Self>,
+        inbox: Arc<CaptureInbox>,
+        get: Get,
+        horizon: Option<Horizon>,
+        stop: CancellationToken,
+    ) {
+        let wanted = match contain(|| Wanted::parse(inbox, &get, R::wall_clock())) {
             Ok(Ok(wanted)) => wanted,
             Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
         };
@@ -169,10 +185,13 @@ impl<R: Runtime> RequestHandler<R> {
         replies: &ReplyStream,
         check: &(dyn Fn() -> crate::Result<()> + Sync),
     ) -> Result<(), Refusal> {
-        let send = |key, value, time| {
+        let send = |key: KeyExpr<'static>, mut value: Option<Value>, time| {
+            if let Some(value) = value.as_mut().filter(|_| wanted.is_for_subscriber) {
+                rmw::complete(&key, value, time);
+            }
             let mut sample = self.captured_sample(key, value, time);
             // An advanced subscriber drops a sample whose timestamp is older than that of another key.
-            sample.timestamp.take_if(|_| wanted.is_for_subscriber());
+            sample.timestamp.take_if(|_| wanted.is_for_subscriber);
             replies.send(Ok(sample)).inspect(|_| self.metrics.listed.increment(1)).is_ok()
         };
         if wanted.leaves(&wanted.keys) {
@@ -184,7 +203,7 @@ impl<R: Runtime> RequestHandler<R> {
             })
             .map_err(refusal::of);
         }
-        let (capture, window) = (&wanted.capture, wanted.window.filter(|_| !wanted.is_for_subscriber()));
+        let (capture, window) = (&wanted.capture, wanted.window.filter(|_| !wanted.is_for_subscriber));
         let selection = capture.selection(&wanted.keys);
         let history = view.history().map_err(refusal::of)?;
         let (mut changes, mut retained_since): (Rows<'_>, _) = (Box::new(std::iter::empty()), None);
@@ -205,7 +224,10 @@ impl<R: Runtime> RequestHandler<R> {
                 && selection.contains(&stored);
             let key = is_wanted.then(|| capture.original_key(&stored)).flatten();
             let Some(key) = key.filter(|key| wanted.includes(key)) else { continue };
-            if !send(key, value, time) {
+            let is_served = wanted
+                .answering(&key, &stored)
+                .is_some_and(|it| !value.as_ref().is_some_and(|value| it.has(value)));
+            if is_served && !send(key, value, time) {
                 break; // the caller is gone
             }
         }

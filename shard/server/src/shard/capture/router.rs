@@ -1,17 +1,19 @@
 //! The subscriptions of a node: one per capture, however many of its partitions have a replica here. Each
 //! sample goes to the inbox of its partition.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, RwLock};
 
-use odgm_shard_protocol::object::{CollectionName, GroupId, Partition, Value};
+use odgm_shard_protocol::object::{CollectionName, GroupId, ObjectKey, Partition};
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::Session;
-use odgm_transport::session::{Declaration, Sample};
+use odgm_transport::session::{Declaration, PublisherId, Sample, Source};
+use odgm_transport::{KeyExpr, Session};
 
+use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
-use super::publishers::Publishers;
+use super::publishers::{Published, Subject};
 use super::sample::{Arrival, DropReason};
+use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
 use crate::replication::Role;
@@ -40,7 +42,6 @@ pub struct CaptureRouter {
     session: Arc<dyn Session>,
     budgets: Budgets,
     counts: Arc<WriteCounts>,
-    publishers: Arc<Publishers>,
     now: fn() -> Arrival,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
     /// By key expression, and whether it is a series.
@@ -51,8 +52,10 @@ pub struct CaptureRouter {
 struct Subscription {
     /// Replaced without subscribing again, which could lose or repeat samples.
     route: Arc<RwLock<Route>>,
-    _declared: Box<dyn Declaration>,
-    _publishers: Option<Box<dyn Declaration>>,
+    /// The tokens of the advanced publishers, for the inboxes of a later route. Locked before `route`.
+    tokens: Arc<Mutex<BTreeSet<String>>>,
+    _declared: [Box<dyn Declaration>; 2],
+    _watch: Option<Box<dyn Declaration>>,
 }
 
 #[derive(Debug)]
@@ -72,13 +75,12 @@ impl CaptureRouter {
     /// Like [`CaptureRouter::new`], with the clocks of another runtime.
     pub fn on<R: Runtime>(session: Arc<dyn Session>, bytes: u64) -> Self {
         let now = || Arrival { uptime: R::uptime(), wall: R::wall_clock() };
-        let pair = || [bytes; 2].map(Budget::new);
-        let budgets = Budgets { serving: pair(), holding: pair() };
+        let three = || [bytes, bytes, bytes / 4].map(Budget::new);
+        let budgets = Budgets { serving: three(), holding: three() };
         CaptureRouter {
             session,
             budgets,
             counts: Arc::default(),
-            publishers: Arc::default(),
             now,
             inboxes: Mutex::default(),
             subscriptions: Mutex::default(),
@@ -90,16 +92,27 @@ impl CaptureRouter {
         &self.counts
     }
 
+    /// Returns whether a replica of this node captures keys.
+    pub fn is_capturing(&self) -> bool {
+        self.inboxes.lock().unpoisoned().values().any(|inbox| inbox.is_capturing())
+    }
+
+    /// Returns the collections with keys that have no current value, because their newest samples were dropped.
+    pub fn withdrawals(&self) -> Vec<Withdrawal> {
+        let mut all = BTreeMap::new();
+        for inbox in self.inboxes.lock().unpoisoned().values().filter(|inbox| inbox.is_capturing()) {
+            let Some((key, reason, keys)) = inbox.withdrawn.first() else { continue };
+            let Some((_, name)) = inbox.capture_of(&key) else { continue };
+            let collection = inbox.collection.clone();
+            let first = Withdrawal { collection, key: name.to_string(), reason: reason.name(), keys: 0 };
+            all.entry(inbox.collection.clone()).or_insert(first).keys += keys;
+        }
+        all.into_values().collect()
+    }
+
     /// Returns the inbox of a replica.
     pub fn inbox(&self, group: GroupId, collection: &CollectionName) -> Arc<CaptureInbox> {
-        let new = || {
-            CaptureInbox::new(
-                self.counts.of(collection),
-                self.budgets.clone(),
-                self.publishers.clone(),
-                self.now,
-            )
-        };
+        let new = || CaptureInbox::new(self.counts.of(collection), self.budgets.clone(), self.now);
         self.inboxes.lock().unpoisoned().entry(group).or_insert_with(new).clone()
     }
 
@@ -132,7 +145,11 @@ impl CaptureRouter {
         let mut outcome = Ok(());
         for (keys, route) in routes {
             match subscriptions.get(&keys) {
-                Some(subscription) => *subscription.route.write().unpoisoned() = route,
+                Some(subscription) => {
+                    let tokens = subscription.tokens.lock().unpoisoned();
+                    tokens.iter().for_each(|token| route.signal(token, Signal::Token { is_alive: true }));
+                    *subscription.route.write().unpoisoned() = route;
+                }
                 None => match self.subscribe(route) {
                     Ok(subscription) => drop(subscriptions.insert(keys, subscription)),
                     Err(error) => outcome = Err(error),
@@ -143,47 +160,73 @@ impl CaptureRouter {
     }
 
     fn subscribe(&self, route: Route) -> odgm_transport::Result<Subscription> {
-        let keys = route.capture.keys().clone();
-        let watch = self.session.watch(&route.capture.caches(), self.publishers.handler());
-        let _publishers = watch
-            .inspect_err(|error| tracing::warn!(%keys, %error, "failed to watch for advanced publishers"))
-            .ok();
+        let (keys, caches) = (route.capture.keys().clone(), route.capture.caches());
         let route = Arc::new(RwLock::new(route));
         let current = route.clone();
-        let deliver = Arc::new(move |sample| current.read().unpoisoned().deliver(sample));
-        Ok(Subscription { route, _publishers, _declared: self.session.subscribe(&keys, deliver)? })
+        let deliver = Arc::new(move |sample, source| current.read().unpoisoned().deliver(sample, source));
+        let samples = self.session.subscribe_with_sources(&keys, deliver)?;
+        let current = route.clone();
+        let beat = Arc::new(move |Sample { key, payload, .. }| {
+            if let Some(number) = payload.and_then(|it| it[..].try_into().ok()).map(u32::from_le_bytes) {
+                current.read().unpoisoned().signal(&key, Signal::Heartbeat { number });
+            }
+        });
+        let heartbeats = self.session.subscribe(&caches, beat)?;
+        // Last, so that each sample is either in the cache that a token causes to be checked, or is sent here.
+        let tokens = Arc::new(Mutex::new(BTreeSet::new()));
+        let (current, alive) = (route.clone(), tokens.clone());
+        let announce = Arc::new(move |token: KeyExpr<'static>, is_alive| {
+            let mut alive = alive.lock().unpoisoned();
+            if is_alive {
+                alive.insert(token.to_string())
+            } else {
+                alive.remove(token.as_str())
+            };
+            current.read().unpoisoned().signal(&token, Signal::Token { is_alive });
+        });
+        let _watch = (self.session.watch_publishers(&caches, announce))
+            .inspect_err(|error| tracing::warn!(%keys, %error, "failed to watch for advanced publishers"))
+            .ok();
+        Ok(Subscription { route, tokens, _watch, _declared: [samples, heartbeats] })
     }
 }
 
 impl Route {
-    fn deliver<'a>(&'a self, Sample { key, payload, encoding, attachment, timestamp }: Sample) {
-        let value = payload.map(|payload| Value { payload, encoding, attachment });
-        if self.capture.series.is_some() && (value.is_none() || key.contains('*')) {
-            return;
-        }
-        let time = timestamp.map(|timestamp| timestamp.time);
-        if key.contains('*') {
+    fn inboxes_of<'a>(&'a self, key: &'a ObjectKey) -> impl Iterator<Item = &'a Arc<CaptureInbox>> {
+        self.layouts.iter().filter_map(|(partitions, inboxes)| {
+            inboxes.get(&self.capture.partitioner.partition(&key.object, *partitions))
+        })
+    }
+
+    /// `cache` is the key of the token or heartbeat.
+    fn signal(&self, cache: &str, signal: Signal) {
+        let Some((name, id)) = PublisherId::of_cache(cache) else { return };
+        let Ok(Some(stored)) = contain(|| self.capture.stored_key(name)) else { return };
+        let key = Subject { capture: &self.capture, name, stored: &stored };
+        self.inboxes_of(&stored).for_each(|inbox| inbox.offer_signal(key, id, signal));
+    }
+
+    fn deliver(&self, sample: Sample, source: Option<Source>) {
+        let (name, sample) = Published::new(sample, source);
+        if name.contains('*') {
             let offer = |inbox: &Arc<CaptureInbox>| {
-                inbox.offer_wildcard(self.capture.clone(), key.clone(), value.clone());
+                inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone());
             };
-            return self.layouts.values().flat_map(HashMap::values).for_each(offer);
+            let layouts = self.layouts.values().filter(|_| self.capture.series.is_none());
+            return layouts.flat_map(HashMap::values).for_each(offer);
         }
-        let Ok(stored) = contain(|| self.capture.stored_key(&key)) else { return };
+        let Ok(stored) = contain(|| self.capture.stored_key(&name)) else { return };
         let Some(stored) = stored else {
             // The key has no partition, and only one node should count it.
             let first = self.layouts.values().filter_map(|inboxes| inboxes.get(&Partition(0)));
             let counting = first.filter(|inbox| inbox.role() != Role::Following);
             return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.counts, 1));
         };
-        let of_layout = |(partitions, inboxes): (&u32, &'a HashMap<_, _>)| {
-            inboxes.get(&self.capture.partitioner.partition(&stored.object, *partitions))
-        };
-        let mut inboxes = self.layouts.iter().filter_map(of_layout);
+        let key = Subject { capture: &self.capture, name: &name, stored: &stored };
+        let mut inboxes = self.inboxes_of(&stored);
         if let Some(first) = inboxes.next() {
-            inboxes.for_each(|inbox: &Arc<CaptureInbox>| {
-                inbox.offer_sample(&self.capture, stored.clone(), value.clone(), time)
-            });
-            first.offer_sample(&self.capture, stored, value, time);
+            inboxes.for_each(|inbox| inbox.offer_published(key, sample.clone()));
+            first.offer_published(key, sample);
         }
     }
 }

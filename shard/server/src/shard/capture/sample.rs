@@ -20,8 +20,8 @@ use crate::state::{ObjectView, Origin, Step};
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
 
-/// Maximum number of changes that [`last_changes`] searches for deletes.
-const SEARCHED_CHANGES: usize = 1 << 16;
+/// Maximum number of changes that are searched for those of a key.
+pub(super) const SEARCHED_CHANGES: usize = 1 << 16;
 
 /// The moment at which a sample arrived.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +43,8 @@ pub(super) struct HeldSample {
     pub(super) time: Option<u64>,
     pub(super) arrival: Arrival,
     pub(super) fingerprint: u64,
+    /// Why the value is missing from a put. It is held only to withdraw the older value.
+    pub(super) dropped: Option<DropReason>,
     /// `None` if the sample shares the value of one with wildcards.
     pub(super) reservation: Option<Reservation>,
 }
@@ -58,6 +60,7 @@ impl HeldSample {
             time: None,
             arrival,
             fingerprint,
+            dropped: None,
             reservation: None,
         }
     }
@@ -148,14 +151,18 @@ pub(super) enum DropReason {
     InvalidValue,
     InvalidTime,
     Quota,
+    /// A quota that admits the sample a moment later.
+    Throttled,
     DiskFull,
     Standby,
     Overload,
     Unavailable,
+    Lost,
 }
 
 impl DropReason {
-    pub(super) const ALL: [DropReason; 8] = [
+    pub(super) const ALL: [DropReason; 9] = [
+        DropReason::Lost,
         DropReason::InvalidTime,
         DropReason::KeyTooLong,
         DropReason::InvalidValue,
@@ -166,17 +173,22 @@ impl DropReason {
         DropReason::Unavailable,
     ];
 
-    pub(super) fn count(self, counts: &CollectionCounts, samples: usize) {
-        let reason = match self {
+    pub(super) fn name(self) -> &'static str {
+        match self {
             DropReason::KeyTooLong => "key_too_long",
             DropReason::InvalidValue => "invalid_value",
             DropReason::InvalidTime => "invalid_time",
-            DropReason::Quota => "quota",
+            DropReason::Quota | DropReason::Throttled => "quota",
             DropReason::DiskFull => "disk_full",
             DropReason::Standby => "standby",
             DropReason::Overload => "overload",
             DropReason::Unavailable => "unavailable",
-        };
+            DropReason::Lost => "lost",
+        }
+    }
+
+    pub(super) fn count(self, counts: &CollectionCounts, samples: usize) {
+        let reason = self.name();
         counts.add(WriteResult::Dropped(reason), samples);
         counter!(CAPTURE_DROPPED, "collection" => counts.collection.to_string(), "reason" => reason)
             .increment(samples as u64);

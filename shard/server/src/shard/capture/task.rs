@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::backlog::Taken;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
+use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, last_changes};
 use crate::cluster::capture::Capture;
 use crate::replication::{MaintainedBy, Role};
@@ -57,6 +59,8 @@ pub(in crate::shard) async fn run<R: Runtime>(
     let mut captures = inbox.captures.subscribe();
     let has_captures = async move { captures.wait_for(|captures| !captures.is_empty()).await.is_ok() };
     if stop.run_until_cancelled(has_captures).await == Some(true) {
+        let recovery = Recovery { handler: handler.clone(), session: session.clone(), inbox: inbox.clone() };
+        let recovery = stop.clone().run_until_cancelled_owned(Box::pin(recovery.run()));
         let task = CaptureTask {
             stored: counter!(CAPTURED, "collection" => inbox.collection.to_string()),
             handler,
@@ -69,7 +73,8 @@ pub(in crate::shard) async fn run<R: Runtime>(
             last_stored: None,
             last_served: None,
         };
-        Box::pin(task.run()).await;
+        join(Box::pin(task.run()), recovery).await;
+        inbox.publishers().set_serving(false, R::uptime());
     }
     inbox.attach(None);
 }
@@ -128,7 +133,8 @@ impl<R: Runtime> CaptureTask<R> {
             self.inbox.release_commands();
             let gets = self.take_gets(arrived, is_serving);
             if answers && !gets.is_empty() {
-                let answering = self.handler.clone().answer_captured(gets, self.stop.clone());
+                let answering =
+                    self.handler.clone().answer_captured(self.inbox.clone(), gets, self.stop.clone());
                 self.reads.push(R::spawn(answering));
             }
             while let Some(Some(_)) = self.reads.next().now_or_never() {}
@@ -278,18 +284,27 @@ impl<R: Runtime> CaptureTask<R> {
         })
     }
 
+    /// Completes when outcomes are no longer awaited.
+    fn give_up(&self) -> impl Future<Output = ()> + use<R> {
+        let (mut status, stop) = (self.handler.state.status(), self.stop.clone());
+        async move {
+            let deposed = async move { status.wait_for(|status| status.role != Role::Serving).await.is_ok() };
+            stop.run_until_cancelled_owned(deposed).await;
+            R::sleep(LAST_OUTCOMES).await;
+        }
+    }
+
     /// Writes one round. Returns `false` if some samples have to be written again.
     async fn write(&mut self, samples: Vec<Taken>) -> bool {
         if samples.is_empty() {
             return true;
         }
-        let (mut status, stop) = (self.handler.state.status(), self.stop.clone());
-        let give_up = async move {
-            let deposed = async move { status.wait_for(|status| status.role != Role::Serving).await.is_ok() };
-            stop.run_until_cancelled_owned(deposed).await;
-            R::sleep(LAST_OUTCOMES).await;
-        };
-        let written = self.handler.write_captured(samples, self.inbox.marks_samples(), give_up).await;
+        let mut written =
+            self.handler.write_captured(samples, self.inbox.marks_samples(), self.give_up()).await;
+        if !written.rejected.is_empty() {
+            self.handler.withdraw_outdated(&self.inbox, &mut written, self.give_up()).await;
+        }
+        written.settled.sort_unstable();
         self.stored.increment(written.stored as u64);
         self.inbox.counts.add(WriteResult::Captured, written.stored);
         if written.stored > 0 {

@@ -1,6 +1,7 @@
 //! What a get on captured keys asks for. Parameters that are not read here belong to the application.
 
 use odgm_shard_protocol::model::series::Thinning;
+use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration, shown};
 use odgm_shard_protocol::protocol::{Refusal, request};
 use odgm_transport::session::Query;
@@ -9,8 +10,8 @@ use odgm_transport::{KeyExpr, intersects, keyexpr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::inbox::Get;
-use super::publishers::Publishers;
+use super::inbox::{CaptureInbox, Get};
+use super::rmw::{self, Attachment, Gid};
 use crate::cluster::capture::Capture;
 
 /// Maximum number of samples of a key for an advanced subscriber, which buffers all of them.
@@ -28,13 +29,29 @@ pub(super) struct Wanted {
     pub(super) now: u64,
     /// How long the caller of a series waits. zenoh tells a queryable neither that, nor when the caller gives up.
     pub(super) timeout: Option<Duration>,
-    publishers: Option<Arc<Publishers>>,
+    pub(super) is_for_subscriber: bool,
+    pub(super) inbox: Arc<CaptureInbox>,
+}
+
+/// The live publishers of a key, which answer a subscriber themselves. It would deliver a second answer too.
+pub(super) struct Answering(Vec<Option<Gid>>);
+
+impl Answering {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether one of them published this value.
+    pub(super) fn has(&self, value: &Value) -> bool {
+        Attachment::of(value).is_some_and(|it| self.0.contains(&Some(it.gid)))
+    }
 }
 
 impl Wanted {
     /// `now` is NTP64.
     pub(super) fn parse(
-        Get { capture, query, keys, publishers, .. }: &Get,
+        inbox: Arc<CaptureInbox>,
+        Get { capture, query, keys, is_for_subscriber, .. }: &Get,
         now: u64,
     ) -> Result<Self, Refusal> {
         let invalid = |text| {
@@ -53,7 +70,7 @@ impl Wanted {
         }
         let depth =
             parameter(query, "_max").and_then(|max| max.parse().ok()).unwrap_or(MAX_HISTORY).min(MAX_HISTORY);
-        let newest = if publishers.is_some() { Some(depth) } else { window.is_none().then_some(1) };
+        let newest = if *is_for_subscriber { Some(depth) } else { window.is_none().then_some(1) };
         let timeout = capture.series.and_then(|_| duration(parameter(query, "timeout")?));
         Ok(Wanted {
             capture: capture.clone(),
@@ -63,25 +80,26 @@ impl Wanted {
             newest,
             now,
             timeout: timeout.map(|timeout| timeout.min(MAX_TIMEOUT)),
-            publishers: publishers.clone(),
+            is_for_subscriber: *is_for_subscriber,
+            inbox,
         })
     }
 
-    pub(super) fn is_for_subscriber(&self) -> bool {
-        self.publishers.is_some()
+    /// Returns `None` if the answer of a live publisher replaces all stored samples of a key.
+    pub(super) fn answering(&self, name: &str, stored: &ObjectKey) -> Option<Answering> {
+        let alive = if self.is_for_subscriber { self.inbox.publishers().alive(stored) } else { Vec::new() };
+        (alive.is_empty() || rmw::accumulates(name)).then_some(Answering(alive))
     }
 
     /// Returns whether another capture answers for all of `keys`. Of two captures, the series answers for the past.
     pub(super) fn leaves(&self, keys: &keyexpr) -> bool {
-        let is_past = self.window.is_some() || self.is_for_subscriber();
+        let is_past = self.window.is_some() || self.is_for_subscriber;
         is_past != self.capture.series.is_some() && self.capture.shares(keys)
     }
 
     /// Returns whether this capture answers for a key.
     pub(super) fn includes(&self, keys: &keyexpr) -> bool {
-        intersects(&self.keys, keys)
-            && !self.leaves(keys)
-            && !self.publishers.as_ref().is_some_and(|publishers| publishers.any_of(keys))
+        intersects(&self.keys, keys) && !self.leaves(keys)
     }
 }
 

@@ -55,6 +55,7 @@ impl Wildcard {
         let Wildcard { fingerprint, arrival, .. } = *self;
         HeldSample {
             time: None,
+            dropped: None,
             key,
             value: self.value.clone(),
             ttl: self.capture.ttl,

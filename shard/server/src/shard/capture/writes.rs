@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::Future;
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -10,7 +11,10 @@ use odgm_shard_protocol::protocol::limits::{check_encoding, within};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::backlog::{Number, Taken};
+use super::inbox::CaptureInbox;
 use super::sample::DropReason;
+use super::withdrawn::withdrawal;
+use crate::cluster::capture::Capture;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
 use crate::shard::quota::Quota;
@@ -25,11 +29,20 @@ const GROUP_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Written {
     pub(super) stored: usize,
-    /// The samples that were stored or dropped.
+    /// The samples that were stored, or dropped without an effect on the stored value.
     pub(super) settled: Vec<Number>,
     /// The samples to write again. None is older than a stored sample of its key.
     pub(super) failed: Vec<Number>,
     pub(super) dropped: Vec<DropReason>,
+    /// The samples that cannot be stored, although they outdate the stored value.
+    pub(super) rejected: Vec<(Number, DropReason)>,
+}
+
+impl Written {
+    fn drop(&mut self, number: Number, reason: DropReason) {
+        self.settled.push(number);
+        self.dropped.push(reason);
+    }
 }
 
 /// Samples of distinct keys that share a command.
@@ -44,10 +57,12 @@ impl<R: Runtime> RequestHandler<R> {
         give_up: impl Future<Output = ()>,
     ) -> Written {
         let mut written = Written::default();
-        samples.retain(|Taken { number, step, .. }| {
-            let Err(reason) = self.admit_captured(step) else { return true };
-            written.dropped.push(reason);
-            written.settled.push(*number);
+        samples.retain(|Taken { number, step, dropped, .. }| {
+            match self.admit_captured(step).err().or(*dropped) {
+                None => return true,
+                Some(DropReason::Standby) => written.drop(*number, DropReason::Standby),
+                Some(reason) => written.rejected.push((*number, reason)),
+            }
             false
         });
         // A quota refuses a command as a whole.
@@ -80,16 +95,67 @@ impl<R: Runtime> RequestHandler<R> {
                     for Taken { number, step, .. } in group.into_iter().rev() {
                         if reason == DropReason::Unavailable && !stored_later.contains(step.key()) {
                             written.failed.push(number);
+                        } else if reason == DropReason::Quota {
+                            written.rejected.push((number, reason));
                         } else {
-                            written.settled.push(number);
-                            written.dropped.push(reason);
+                            written.drop(number, reason);
                         }
                     }
                 }
             }
         }
-        written.settled.sort_unstable();
         written
+    }
+
+    /// Withdraws the values that the rejected samples of a round outdate, and settles these samples.
+    pub(super) async fn withdraw_outdated(
+        &self,
+        inbox: &CaptureInbox,
+        written: &mut Written,
+        give_up: impl Future<Output = ()>,
+    ) {
+        let mut newest = Vec::new();
+        for (number, reason) in std::mem::take(&mut written.rejected) {
+            let key = inbox.lock().backlog.key_if_last(number).filter(|key| !inbox.withdrawn.contains(key));
+            match key.and_then(|key| Some((inbox.capture_of(&key)?.0, key))) {
+                // An older sample that is written again must not follow the withdrawal.
+                Some(_) if !written.failed.is_empty() => written.failed.push(number),
+                Some((capture, key)) => newest.push((number, reason, capture, key)),
+                None => written.drop(number, reason),
+            }
+        }
+        if newest.is_empty() {
+            return;
+        }
+        let (state, now) = (self.state.clone(), R::wall_clock());
+        let planned = R::blocking(move || {
+            let view = state.view();
+            let plan = |(number, reason, capture, key): (_, _, Arc<Capture>, _)| {
+                (number, reason, withdrawal(&view, &capture, &key, now), key)
+            };
+            newest.into_iter().map(plan).collect::<Vec<_>>()
+        });
+        let (mut steps, mut keys) = (Vec::new(), Vec::new());
+        for (number, reason, step, key) in planned.await {
+            match step {
+                Ok(None) => written.drop(number, reason),
+                Ok(Some(step)) if reason != DropReason::Throttled => {
+                    steps.push(Taken { number, step, is_expanded: false, dropped: None });
+                    keys.push((number, reason, key));
+                }
+                _ => written.failed.push(number),
+            }
+        }
+        // If the marker of a series is rejected too, only this replica knows that the sample is outdated.
+        let failed = self.write_captured(steps, inbox.marks_samples(), give_up).await.failed;
+        for (number, reason, key) in keys {
+            if failed.contains(&number) {
+                written.failed.push(number);
+            } else {
+                written.drop(number, reason);
+                inbox.withdrawn.insert(key, reason);
+            }
+        }
     }
 
     fn admit_captured(&self, sample: &Step) -> Result<(), DropReason> {
@@ -101,7 +167,10 @@ impl<R: Runtime> RequestHandler<R> {
             .and_then(|()| check_encoding(encoding))
             .map_err(|_| DropReason::InvalidValue)?;
         self.check_disk_space(&command).map_err(|_| DropReason::DiskFull)?;
-        self.check_quota(&command).map_err(|_| DropReason::Quota)
+        self.check_quota(&command).map_err(|refused| match refused.code {
+            Code::Busy => DropReason::Throttled,
+            _ => DropReason::Quota,
+        })
     }
 }
 

@@ -93,7 +93,7 @@ impl Model {
     fn write(&mut self, replica: usize) -> bool {
         let now = self.tick();
         self.read_page(replica);
-        for Taken { number, step, is_expanded } in
+        for Taken { number, step, is_expanded, .. } in
             self.backlogs[replica].take_due(Duration::MAX, now, |_| true)
         {
             let value = if let Step::Put { value, .. } = step { Some(value) } else { None };

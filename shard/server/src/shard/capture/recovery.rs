@@ -1,0 +1,170 @@
+//! Fetches missing samples from the caches of their publishers, while this replica is serving.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::object::{ObjectKey, Value};
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::session::{Call, Sample, Source};
+use odgm_transport::{KeyExpr, Session};
+use tokio::sync::oneshot;
+
+use super::inbox::{CaptureInbox, writing_role};
+use super::known::new_samples;
+use super::publishers::{Published, Request};
+use crate::cluster::capture::Capture;
+use crate::replication::Role;
+use crate::runtime::Runtime;
+use crate::shard::budget::Limits;
+use crate::shard::handler::RequestHandler;
+
+/// Maximum number of keys with requests in flight.
+const CONCURRENT_KEYS: usize = 8;
+/// Size in bytes of the replies of one cache, beyond which the oldest are dropped.
+const REPLY_BYTES: usize = 16 << 20;
+/// Enough for the largest value at 1 Mbit/s.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the samples of withdrawn keys are requested again.
+const WITHDRAWN_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after the state could not be read.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Recovery<R: Runtime> {
+    pub(super) handler: Arc<RequestHandler<R>>,
+    pub(super) session: Arc<dyn Session>,
+    pub(super) inbox: Arc<CaptureInbox>,
+}
+
+impl<R: Runtime> Recovery<R> {
+    /// Runs until the replica has stopped.
+    pub(super) async fn run(self) {
+        // Most captures never see an advanced publisher.
+        while self.inbox.publishers().is_empty() {
+            self.inbox.missed.notified().await;
+        }
+        let (mut status, mut limits) = (self.handler.state.status(), self.handler.limits.clone());
+        // A sample that was rejected may fit the new limits.
+        let admission = |limits: &Limits| {
+            (limits.mode, limits.value_bytes, limits.quota, limits.role == CollectionRole::Standby)
+        };
+        loop {
+            let (role, admitted) = (status.borrow().role, admission(&limits.borrow()));
+            let (mode, .., is_standby) = admitted;
+            let is_serving = writing_role(role, mode) == Role::Serving && !is_standby;
+            self.inbox.publishers().set_serving(is_serving, R::uptime());
+            let new_role = async { status.wait_for(|status| status.role != role).await.is_ok() };
+            let new_limits = async { limits.wait_for(|limits| admission(limits) != admitted).await.is_ok() };
+            tokio::select! {
+                biased;
+                is_running = new_role => if !is_running { return },
+                true = new_limits => {}
+                () = self.serve(), if is_serving => {}
+            }
+        }
+    }
+
+    /// Sends the requests that become due. Never completes.
+    async fn serve(&self) {
+        let mut running = FuturesUnordered::new();
+        let mut next_retry = R::uptime() + WITHDRAWN_INTERVAL;
+        loop {
+            let now = R::uptime();
+            if now >= next_retry {
+                next_retry = now + WITHDRAWN_INTERVAL;
+                self.inbox
+                    .withdrawn
+                    .retryable()
+                    .iter()
+                    .for_each(|key| self.inbox.publishers().check(key, now));
+            }
+            let due = std::iter::from_fn(|| self.inbox.publishers().take_due(now));
+            running.extend(due.take(CONCURRENT_KEYS - running.len()).map(|(key, it)| self.recover(key, it)));
+            let due = (running.len() < CONCURRENT_KEYS).then(|| self.inbox.publishers().next_due());
+            let wait = due.flatten().unwrap_or(next_retry).saturating_sub(now);
+            tokio::select! {
+                biased;
+                Some(()) = running.next() => {}
+                _ = R::timeout(wait, self.inbox.missed.notified()) => {}
+            }
+        }
+    }
+
+    async fn recover(&self, key: ObjectKey, requests: Vec<Request>) {
+        let Some((capture, name)) = self.inbox.capture_of(&key) else { return };
+        let mut replies = join_all(requests.iter().map(|request| self.fetch(&name, request))).await;
+        replies.sort_by_key(|samples| samples.back().map(|newest| newest.time));
+        let samples: Arc<[Published]> = replies.into_iter().flatten().collect();
+        let mut is_new = vec![false; samples.len()];
+        if !samples.is_empty() && requests.iter().any(|request| request.is_check) {
+            is_new = loop {
+                match self.compare(&capture, &key, &samples).await {
+                    Some(is_new) => break is_new,
+                    None => R::sleep(RETRY_DELAY).await,
+                }
+            };
+        }
+        self.inbox.offer_replies(&capture, &key, &requests, samples.iter().cloned().zip(is_new).collect());
+    }
+
+    /// Returns the samples of a cache, oldest first. A failure looks like an empty cache.
+    async fn fetch(&self, name: &KeyExpr<'static>, request: &Request) -> VecDeque<Published> {
+        let Request { publisher, depth, .. } = *request;
+        let Some(cache) = publisher.cache(name) else { return VecDeque::new() };
+        let numbers = match request.missing.as_ref().filter(|_| !request.is_check) {
+            None => String::new(),
+            Some(missing) if depth == 1 => format!(";_sn={}..", missing.start()),
+            Some(missing) => format!(";_sn={}..{}", missing.start(), missing.end()),
+        };
+        let call = Call { parameters: format!("_max={depth}{numbers}"), ..Call::new(cache, REPLY_TIMEOUT) };
+        let replies = Arc::new(Mutex::new(VecDeque::new()));
+        let (open, ended) = oneshot::channel::<()>();
+        let (name, received) = (name.clone(), replies.clone());
+        let handler = move |sample: Sample, source: Option<Source>| {
+            let _ = &open;
+            if sample.key != name || source.is_some_and(|source| source.publisher != publisher) {
+                return;
+            }
+            let mut received = received.lock().unpoisoned();
+            let sample = Published { publisher: Some(publisher), ..Published::new(sample, source).1 };
+            // A cache that is reached on two routes replies twice.
+            if !received.contains(&sample) {
+                received.push_back(sample);
+            }
+            let bytes = |all: &VecDeque<Published>| {
+                all.iter().flat_map(|it| &it.value).map(Value::size).sum::<usize>()
+            };
+            while received.len() > depth as usize || (received.len() > 1 && bytes(&received) > REPLY_BYTES) {
+                received.pop_front();
+            }
+        };
+        let session = self.session.clone();
+        if let Err(error) = R::blocking_on_network(move || session.query_cache(call, Arc::new(handler))).await
+        {
+            tracing::debug!(%error, "failed to query the cache of a publisher");
+        }
+        let _ = R::timeout(REPLY_TIMEOUT, ended).await;
+        std::mem::take(&mut *replies.lock().unpoisoned())
+    }
+
+    /// Returns which samples are new, once those that arrived before them are stored.
+    async fn compare(
+        &self,
+        capture: &Arc<Capture>,
+        key: &ObjectKey,
+        samples: &Arc<[Published]>,
+    ) -> Option<Vec<bool>> {
+        if let Some(stored) = self.inbox.flush(vec![key.clone()]) {
+            stored.await.ok()?;
+        }
+        self.handler.state.read_barrier().await.ok()?;
+        let (state, capture, key, samples) =
+            (self.handler.state.clone(), capture.clone(), key.clone(), samples.clone());
+        let now = R::wall_clock();
+        R::blocking(move || new_samples(&state.view(), &capture, &key, &samples, now)).await.ok()
+    }
+}

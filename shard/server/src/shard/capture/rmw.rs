@@ -1,0 +1,65 @@
+//! The keys and attachments of ROS 2 topics, as rmw_zenoh defines them (its `docs/design.md`).
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::Value;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::ntp::unix_us;
+
+/// Identifies a ROS publisher for its lifetime.
+pub(super) type Gid = [u8; 16];
+
+/// The attachment of a message. It makes each message differ from all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Attachment {
+    pub(super) sequence: i64,
+    /// By the clock of the publisher.
+    pub(super) unix_ns: i64,
+    pub(super) gid: Gid,
+}
+
+impl Attachment {
+    pub(super) fn of(value: &Value) -> Option<Self> {
+        let (sequence, rest) = value.attachment.as_ref()?.split_first_chunk()?;
+        let (time, [16, gid @ ..]) = rest.split_first_chunk()? else { return None };
+        Some(Attachment {
+            sequence: i64::from_le_bytes(*sequence),
+            unix_ns: i64::from_le_bytes(*time),
+            gid: gid.try_into().ok()?,
+        })
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        [&self.sequence.to_le_bytes()[..], &self.unix_ns.to_le_bytes(), &[16], &self.gid].concat().into()
+    }
+}
+
+/// Returns the last name of the topic and the type in `DOMAIN/TOPIC/TYPE/HASH`.
+fn topic(key: &str) -> Option<(&str, &str)> {
+    let mut chunks = key.rsplit('/').skip(1);
+    let kind = chunks.next().filter(|kind| kind.contains("::dds_::"))?;
+    Some((chunks.next()?, kind))
+}
+
+pub(super) fn is_topic(key: &str) -> bool {
+    topic(key).is_some()
+}
+
+/// Returns whether a message adds to those of other publishers, instead of replacing them.
+pub(super) fn accumulates(key: &str) -> bool {
+    matches!(topic(key), Some(("tf_static", _) | (_, "tf2_msgs::msg::dds_::TFMessage_")))
+}
+
+/// Returns whether a payload begins with the header of CDR, in either byte order.
+pub(super) fn is_serialized(payload: &[u8]) -> bool {
+    matches!(payload, [0, 0 | 1, _, _, _, ..])
+}
+
+/// Adds the attachment to a message that a command wrote at `time`, NTP64. ROS discards a message without one.
+pub(super) fn complete(key: &str, value: &mut Value, time: u64) {
+    if value.attachment.is_none() && is_topic(key) && is_serialized(&value.payload) {
+        let unix_ns = (unix_us(time) * 1000).cast_signed();
+        let gid = xxh3_128(&time.to_le_bytes()).to_le_bytes();
+        value.attachment = Some(Attachment { sequence: 1, unix_ns, gid }.encode());
+    }
+}
