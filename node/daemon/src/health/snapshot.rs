@@ -20,11 +20,13 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::shard::Withdrawal;
 use odgm_shard_server::supervision::Condition;
 use odgm_storage::composite::{DiskMeasurement, Health};
 use odgm_storage::unpoisoned::Unpoisoned;
 use uuid::Uuid;
 
+use crate::config::ZenohMode;
 use crate::context::NodeContext;
 use crate::disk::salvage;
 use crate::member::Failure;
@@ -98,6 +100,9 @@ pub(crate) struct NodeSnapshot {
     pub(crate) other_clusters: Vec<OtherCluster>,
     pub(crate) access_problems: Vec<String>,
     pub(crate) writes: Arc<BTreeMap<CollectionName, Writes>>,
+    pub(crate) withdrawals: Vec<Withdrawal>,
+    /// Whether this node captures keys as a peer of a router, which does not relay the samples of its other peers.
+    pub(crate) can_miss_samples: bool,
 }
 
 /// The state of a running replica.
@@ -181,6 +186,10 @@ impl NodeSnapshot {
             other_clusters: context.survey.known.met(now),
             access_problems: context.access.problems(),
             writes: context.activity.writes.lock().unpoisoned().summary.clone(),
+            withdrawals: context.host.captures.withdrawals(),
+            can_miss_samples: context.member.config.zenoh.mode == ZenohMode::Peer
+                && context.host.captures.is_capturing()
+                && context.host.client.has_router(),
         }
     }
 

@@ -88,6 +88,13 @@ pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Pro
     let remedy = "Correct the file. The node reads it again by itself.";
     let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
     problems.extend(access.map(|message| Problem::warning(message, remedy)));
+    if node.can_miss_samples {
+        let message = format!(
+            "{name} can miss captured samples: it is connected to a router as a peer, and routers do not relay between peers"
+        );
+        problems.push(Problem::warning(message, "Set zenoh.mode to router on all nodes."));
+    }
+    problems.extend(writes::withdrawals(&node.withdrawals));
     problems.extend(writes::problems(node.recent_writes()));
     problems
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::shard::Withdrawal;
 use odgm_shard_server::shard::write_counts::WriteResult;
 use serde::{Deserialize, Serialize};
 
@@ -103,6 +104,18 @@ pub(crate) fn problems<'a>(
     problems
 }
 
+/// Returns the problems of keys that have no current value. Each lasts until its keys are written or deleted.
+pub(crate) fn withdrawals(all: &[Withdrawal]) -> impl Iterator<Item = Problem> {
+    all.iter().take(MAX_PROBLEMS).map(|Withdrawal { collection, key, reason, keys, .. }| {
+        let (cause, remedy) = explain(reason);
+        let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+        let message = format!(
+            "collection {collection} has no current value for {key:?}{more}, because newer samples were dropped: {cause}"
+        );
+        Problem::warning(message, remedy)
+    })
+}
+
 fn explain(reason: &str) -> (&str, &'static str) {
     match reason {
         "quota" => ("a quota is reached", "Delete data, or raise the limits with `odgm collection update`."),
@@ -121,9 +134,14 @@ fn explain(reason: &str) -> (&str, &'static str) {
         ),
         "invalid" => ("plain puts or deletes are invalid", "Send one with `odgm put` to see the error."),
         "key_too_long" => ("their keys are too long", "Split the keys with object_chunks in the capture."),
-        "invalid_value" => {
-            ("their values are invalid", "Check limits.value_bytes, and that no captured key is a lock.")
-        }
+        "invalid_value" => (
+            "their values are too large or invalid",
+            "Check limits.value_bytes, and that no captured key is a lock.",
+        ),
+        "lost" => (
+            "the network dropped them, and their publishers no longer have them",
+            "Keep the publishers running, with a deeper history, or use a faster link.",
+        ),
         "invalid_time" => ("their timestamps are out of range", "Check the clocks of the publishers."),
         "unavailable" => (
             "a partition was unavailable",
