@@ -1,0 +1,220 @@
+"""Captures beside stand-ins for ROS 2 on another machine. Run it as root, in a new network namespace, which is the site."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import odgm
+import pytest
+from nodes import Node, prepare_cluster, running, until
+from ros_stand_in import key_of, serialize, text_of
+
+ROUTER = "tcp/10.77.0.2:7447"
+COLLECTIONS: list[dict[str, Any]] = [
+    {"name": "latched", "partitions": 1, "capture": [{"keys": "0/latched/**"}], "limits": {"value_bytes": 50_000}},
+    {
+        "name": "series",
+        "partitions": 1,
+        "capture": [{"keys": "0/series/**", "series": "1d"}],
+        "limits": {"value_bytes": 50_000},
+    },
+]
+LOST, OVERSIZED = 2000, 60_000
+
+
+def losing(*messages: str) -> dict[str, Any]:
+    """Returns settings that drop the messages of LOST bytes, as a congested link does."""
+    rule = {"messages": messages, "flows": ["egress"], "key_exprs": ["**"], "size_limit": LOST // 2}
+    return {"low_pass_filter": [rule]}
+
+
+class Ros(contextlib.ExitStack):
+    """A running stand-in. `machine` is the command that runs a program on its machine."""
+
+    def __init__(self, machine: list[str], mode: str = "peer", **settings: Any) -> None:
+        super().__init__()
+        program = [sys.executable, str(Path(__file__).with_name("ros_stand_in.py")), mode, json.dumps(settings)]
+        self.process = subprocess.Popen([*machine, *program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.callback(self.enter_context(self.process).kill)
+        assert self.process.stdout and self.process.stdout.readline()
+
+    def __call__(self, *command: object) -> Any:
+        assert self.process.stdout
+        print(json.dumps(command), file=self.process.stdin, flush=True)
+        return json.loads(self.process.stdout.readline())
+
+
+@pytest.fixture(scope="module")
+def robot() -> Iterator[list[str]]:
+    """Another machine, on which the router of ROS runs."""
+    assert "eth0" not in dict(socket.if_nameindex()).values(), "run this under `unshare --net`"
+    with subprocess.Popen(["unshare", "--net", "cat"], stdin=subprocess.PIPE) as holder:
+        namespace = f"/proc/{holder.pid}/ns/net"
+        until(lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
+        machine = ["nsenter", f"--net={namespace}"]
+        subprocess.run(f"ip link add eth0 type veth peer name eth0 netns {holder.pid}".split(), check=True)
+        for host, prefix in enumerate([[], machine], 1):
+            commands = f"link set lo up\naddress add 10.77.0.{host}/24 dev eth0\nlink set eth0 up\n"
+            subprocess.run([*prefix, "ip", "-batch", "-"], input=commands, text=True, check=True)
+        with Ros(machine, "router"):
+            yield machine
+
+
+def joined(nodes: list[Node], mode: str = "router") -> list[Node]:
+    for node in nodes:
+        node.config["zenoh"] |= {"mode": mode, "connect": [ROUTER, *(other.endpoint for other in nodes)]}
+        node.config["collections"] = COLLECTIONS
+    return nodes
+
+
+@pytest.fixture
+def node(robot: list[str], tmp_path: Path) -> Iterator[Node]:
+    with running(joined([Node(tmp_path)])) as [started]:
+        yield started
+
+
+def stored(node: Node, topic: str, parameters: str = "") -> list[str]:
+    with odgm.connect(node.endpoint) as grid:
+        replies = grid.session.get(key_of(topic) + parameters)
+        return [text_of(reply.ok.payload.to_bytes()) for reply in replies if reply.ok]
+
+
+def all_stored(node: Node, topic: str) -> list[str]:
+    return stored(node, topic, "?_time=[..]")
+
+
+def store(node: Node, ros: Ros, topic: str, text: str, *options: int) -> None:
+    ros("publish", topic, text, *options)
+    until(lambda: stored(node, topic) == [text])
+
+
+def problems(node: Node) -> str:
+    return " ".join(f"{it['message']}. {it['remedy']}" for it in node.run("status")["problems"])
+
+
+def test_topics_outlive_publishers_with_any_id(robot: list[str], node: Node) -> None:
+    for zenoh_id in "1" + "0" * 29 + "01", "f" * 31 + "e", "abc":
+        with Ros(robot, id=zenoh_id, **losing("put")) as ros:
+            store(node, ros, "latched/map", "sent")
+            store(node, ros, "latched/map", "fetched", LOST)
+            assert ros("history", "latched/map", 10) == ["fetched"]
+    with Ros(robot) as late:
+        until(lambda: late("history", "latched/map") == ["fetched"])
+    assert not problems(node)
+
+
+def test_a_capturing_peer_of_a_router_is_a_problem(robot: list[str], tmp_path: Path) -> None:
+    with running(joined([Node(tmp_path)], "peer")) as [node]:
+        until(lambda: "Set zenoh.mode to router" in problems(node))
+        for collection in COLLECTIONS:
+            node.run("collection", "delete", collection["name"], "--yes")
+        until(lambda: "zenoh.mode" not in problems(node))
+
+
+def test_a_node_replaces_the_router(robot: list[str], tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    node.endpoint = "tcp/127.0.0.1:7447"
+    node.config |= {"zenoh": {"mode": "router"}, "collections": COLLECTIONS}
+    with running([node]), Ros([]) as talker, Ros([]) as listener:
+        talker("publish", "chatter", "direct")
+        until(lambda: listener("history", "chatter") == ["direct"])
+        store(node, talker, "latched/map", "floor1")
+        talker.close()
+        until(lambda: listener("history", "latched/map") == ["floor1"])
+
+
+def test_a_series_fills_its_gaps(robot: list[str], node: Node) -> None:
+    texts = [str(number) for number in range(9)]
+    with Ros(robot, **losing("put")) as ros:
+        for number, text in enumerate(texts):
+            ros("publish", "series/events", text, 0 if number % 2 else LOST, 10)
+        until(lambda: all_stored(node, "series/events") == texts)
+
+
+def test_a_restart_recovers_new_samples_and_repeats_no_old_one(robot: list[str], node: Node) -> None:
+    with Ros(robot) as ros:
+        for topic in "latched/replaced", "latched/deleted", "latched/updated", "series/updated":
+            store(node, ros, topic, "old", 0, 10)
+        with Ros(robot) as other:
+            store(node, other, "latched/replaced", "new")
+        node.run("delete", f"latched/{key_of('latched/deleted')}")
+        node.kill()
+        for topic in "latched/updated", "series/updated":
+            ros("publish", topic, "new")
+        with running([node]):
+            until(lambda: all_stored(node, "latched/updated") == all_stored(node, "series/updated") == ["old", "new"])
+            store(node, ros, "latched/afterwards", "new")
+            assert all_stored(node, "latched/replaced") == ["old", "new"]
+            assert stored(node, "latched/deleted") == []
+
+
+def test_a_new_leader_recovers_a_sample_of_the_election(robot: list[str], tmp_path: Path) -> None:
+    with running(joined(prepare_cluster(tmp_path))) as nodes, Ros(robot, **losing("put")) as ros:
+        store(nodes[0], ros, "latched/map", "old")
+        serving = nodes[0].run("meta", "latched")["shards"][0]["serving"]
+        leader, survivor, _ = sorted(nodes, key=lambda node: node.name != serving)
+        leader.kill()
+        store(survivor, ros, "latched/map", "new", LOST)
+        assert all_stored(survivor, "latched/map") == ["old", "new"]
+
+
+@pytest.mark.parametrize(("size", "dropped", "cause"), [(OVERSIZED, [], "too large"), (LOST, ["reply"], "network")])
+def test_an_outdated_value_is_withdrawn(
+    robot: list[str], node: Node, size: int, dropped: list[str], cause: str
+) -> None:
+    topics = "latched/map", "series/map"
+    with Ros(robot, **losing("put", *dropped)) as ros:
+        for topic in topics:
+            store(node, ros, topic, "old")
+            ros("publish", topic, "new", size)
+        until(lambda: problems(node).count("has no current value") == 2)
+        assert cause in problems(node)
+    node.kill()
+    with running([node]), Ros(robot) as ros:
+        for topic in topics:
+            store(node, ros, f"{topic}_metadata", "connected")
+            assert stored(node, topic) == ros("history", topic) == []
+            assert all_stored(node, topic)[0] == "old"
+            store(node, ros, topic, "newer")
+
+
+def test_a_higher_limit_brings_a_withdrawn_value_back(robot: list[str], node: Node, tmp_path: Path) -> None:
+    with Ros(robot) as ros:
+        store(node, ros, "latched/map", "old")
+        ros("publish", "latched/map", "new", OVERSIZED)
+        until(lambda: "has no current value" in problems(node))
+        with odgm.connect(node.endpoint) as grid:
+            grid.admin("collections/latched", "update", {"limits": {"value_bytes": 2 * OVERSIZED}})
+        until(lambda: stored(node, "latched/map") == ["new"])
+        assert "has no current value" not in problems(node)
+
+
+def test_an_operator_installs_a_map(robot: list[str], node: Node, tmp_path: Path) -> None:
+    file, key = tmp_path / "map.cdr", f"latched/{key_of('latched/map')}"
+    file.write_bytes(serialize("installed"))
+    with Ros(robot) as late:
+        with Ros(robot, **losing("put")) as ros:
+            store(node, ros, "latched/map", "old", LOST)
+            assert "stop it first" in node.run("put", key, "--file", str(file), code=1)
+        until(lambda: late("history", "latched/map") == ["old"])
+        assert "not a serialized message" in node.run("put", key, "text", code=1)
+        node.run("put", key, "--file", str(file))
+        assert late("history", "latched/map") == ["installed"]
+
+
+def test_a_live_publisher_hides_no_frames_of_others(robot: list[str], node: Node) -> None:
+    with Ros(robot) as calibration:
+        store(node, calibration, "series/tf_static", "camera")
+    with Ros(robot) as live:
+        for number in range(5):
+            store(node, live, "series/tf_static", f"wheel{number}")
+        until(lambda: live("history", "series/tf_static", 3) == ["camera", "wheel4"])
+        node.kill()
+        with running([node]):
+            until(lambda: live("history", "series/tf_static", 3) == ["camera", "wheel4"])
