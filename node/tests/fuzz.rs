@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use self::targets::{ADMIN, BACKUP, IMPORT, REQUEST, STATE, TARGETS, Target};
+use self::targets::{ADMIN, BACKUP, IMPORT, REQUEST, ROS, STATE, TARGETS, Target};
 
 /// Separators, wildcards, and the numbers and characters at which parsers tend to fail.
 const TOKENS: &str = "/ ; = , : . - % \" ' \\ [ ] { } \n \r \t \0 * ** $* @ ü 😀 %00 \\ud800 0 1 s ms NaN inf 1e999 null \
@@ -74,6 +74,11 @@ fn admitted_commands_apply_and_leave_a_consistent_state() {
 #[test]
 fn an_accepted_description_leaves_readable_records() {
     check(ADMIN, 1500);
+}
+
+#[test]
+fn a_ros_message_is_refused_or_has_the_same_fields_in_every_read() {
+    check(ROS, 10_000);
 }
 
 #[test]

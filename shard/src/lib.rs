@@ -1,4 +1,4 @@
-//! Shards: object model, state machine, replication, protocol, events and cluster placement.
+//! Shards: object model, state machine, replication, ros, protocol, events and cluster placement.
 //!
 //! This crate gathers the crates below `shard/` under one name. A program that is only a client compiles less
 //! with `odgm` and `default-features = false`.

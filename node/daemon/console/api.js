@@ -51,12 +51,14 @@ export function url(chunks, parameters = {}) {
 }
 
 /**
- * Returns the pattern and the parameters that select what a user typed, which may be the own name of captured keys.
+ * Returns the pattern and the parameters that select what a user typed, which may be the own name of captured keys,
+ * or a ROS topic.
  * @type {(captures: {keys: string}[] | undefined, typed: string) => [string, {captured?: string}]}
  */
 export function selection(captures, typed) {
   const isOwnName = captures?.some(({ keys }) => !keys.startsWith("*") && typed.startsWith(`${keys.split("/")[0]}/`));
-  return isOwnName ? ["**", { captured: typed }] : [typed, {}];
+  const isTopic = typed.startsWith("/") || captures?.some(({ keys }) => keys.replace(/^\d+/, "") === `/${typed}/*/*`);
+  return isOwnName || isTopic ? ["**", { captured: typed }] : [typed, {}];
 }
 
 /** @type {(response: Response, separator: string) => AsyncGenerator<string>} */

@@ -52,17 +52,20 @@ export function timestamp(time) {
 /** @type {(record: {object: string, entry?: string}) => string} */
 export const keyOf = ({ object, entry }) => (entry === undefined ? object : `${object}/${entry}`);
 
-/** @type {(record: {object: string, entry?: string, captured_key?: string}) => string} */
-export const nameOf = (record) => record.captured_key ?? keyOf(record);
+/** @type {(record: {object: string, entry?: string, captured_key?: string, ros_topic?: string}) => string} */
+export const nameOf = (record) => record.ros_topic ?? record.captured_key ?? keyOf(record);
 
 /** The parameter `preview` of requests whose values are shown in a table. */
 export const PREVIEW_BYTES = 240;
 
 /**
  * The start of the value of a listed key or an event. `size` is present if the node has sent only the start.
- * @type {(record: {value?: string | null, base64?: string, size?: number}) => string}
+ * @type {(record: {value?: string | null, base64?: string, size?: number, ros_type?: string, decode_error?: string}) => string}
  */
-export function preview({ value, base64, size }) {
+export function preview({ value, base64, size, ros_type, decode_error }) {
+  if (decode_error) return `cannot decode: ${decode_error}`;
+  // The size of a ROS message is that of its stored bytes.
+  if (ros_type) return value.length > PREVIEW_BYTES || !isJson(value) ? `${value.slice(0, PREVIEW_BYTES)}…` : value;
   if (base64 !== undefined) return `binary, ${bytes(size ?? Math.floor((base64.replace(/=+$/, "").length * 3) / 4))}`;
   if (value === null) return "entries only";
   return (size ?? value?.length) > PREVIEW_BYTES ? `${value.slice(0, PREVIEW_BYTES)}…` : (value ?? "");

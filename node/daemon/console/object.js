@@ -36,7 +36,19 @@ export function object(context) {
   };
   load().catch((error) => fill(value, failure(error)));
   history(context, key).catch(failure).then((rows) => fill(changes, rows));
-  return [title(entry ? [h("a", { href: route("object", { collection, key: id }) }, id), " / ", entry] : key), value, entries, past];
+  const name = h("span", { title: id }, id);
+  topic(context, id).then((found) => found && fill(name, found), () => {});
+  return [title(entry ? [h("a", { href: route("object", { collection, key: id }) }, name), " / ", entry] : name), value, entries, past];
+}
+
+/**
+ * Returns the ROS topic that an object stores, if any.
+ * @type {(context: Context, id: string) => Promise<string | undefined>}
+ */
+async function topic({ session, collection, signal }, id) {
+  if (!id.includes("::dds_::")) return undefined;
+  const [first] = await records(url([session.root, collection, "*", `${id}/**`], { keys: 1, limit: 1 }), signal);
+  return first?.ros_topic?.slice(1);
 }
 
 /** @type {(context: Context, key: string, stored: import("./stored.js").Stored, place: HTMLElement) => Promise<void>} */
@@ -61,7 +73,7 @@ async function show(context, key, stored, place) {
   } else {
     fill(actions, save, h("small", {}, may_query ? "Read-only. Set http.data to true to edit." : "You may not change this key."));
   }
-  fill(place, metadata(stored), display(context, key, stored), actions, notice);
+  fill(place, metadata(stored), stored.mismatch && failure(stored.mismatch), display(context, key, stored), actions, notice);
 }
 
 /** @type {(stored: import("./stored.js").Stored) => HTMLElement} */
@@ -71,7 +83,7 @@ function metadata({ headers, size }) {
     ["Revision", headers.get("Odgm-Revision")],
     ["Version", headers.get("Odgm-Version") ?? "–"],
     ["Size", bytes(size)],
-    ["Encoding", headers.get("Odgm-Encoding") || "none"],
+    headers.has("Odgm-Ros-Type") ? ["ROS type", headers.get("Odgm-Ros-Type")] : ["Encoding", headers.get("Odgm-Encoding") || "none"],
     ["Expires", expires ? timestamp(expires) : "never"],
   ]);
 }

@@ -7,7 +7,7 @@ import { counted, isJson, preview, timestamp } from "./format.js";
 
 /** The ranges to choose from, in seconds. */
 const RANGES = { "10 minutes": 600, hour: 3600, day: 86400, week: 604800, "30 days": 2592000, year: 31536000 };
-const [POINTS, SHOWN_SAMPLES, MAX_DEPTH, MAX_FIELDS] = [300, 10, 4, 100];
+const [POINTS, SHOWN_SAMPLES, MAX_DEPTH, MAX_FIELDS] = [300, 10, 6, 100];
 /** A line is interrupted where samples are this many times further apart than usual. */
 const GAP = 3;
 
@@ -72,12 +72,14 @@ export function series(context, key) {
     const samples = (await read(context, key, seconds, SHOWN_SAMPLES)).reverse();
     if (!samples.length) return empty("This key has no sample in that range.");
     const fields = [...new Set(samples.flatMap(({ value }) => (isJson(value) ? pointers(JSON.parse(value)) : [])))];
-    const of = fields.includes(chosen) ? chosen : fields[0];
+    const of = fields.includes(chosen) ? chosen : (fields.find((pointer) => !pointer.includes("/header/stamp/")) ?? fields[0]);
     fill(number, fields.map((pointer) => Object.assign(h("option", {}, pointer || "the value"), { value: pointer })));
     number.value = of;
     const rows = samples.map((sample) => [timestamp(sample.time), h("code", { class: "preview" }, preview(sample))]);
     const records = fields.length ? await read(context, key, seconds, POINTS, of) : [];
-    return [draw(records, of || "The value"), table("Samples", ["Time", "Last sample of each tenth of the range"], rows)];
+    const skipped = records.reduce((sum, { value }) => sum + (JSON.parse(value).undecodable ?? 0), 0);
+    const warning = skipped > 0 && failure(new Error(`The chart omits ${counted(skipped, "message")} that cannot be decoded.`));
+    return [draw(records, of || "The value"), warning, table("Samples", ["Time", "Last sample of each tenth of the range"], rows)];
   };
   const show = async () => {
     const turn = ++latest;

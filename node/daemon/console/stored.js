@@ -14,6 +14,7 @@ const ATTEMPTS = 5;
  * @property {Uint8Array} content The value, or its start.
  * @property {string | null} text The same as text; null if it is binary.
  * @property {number} size The bytes of the whole value.
+ * @property {Error} [mismatch] Why a ROS message is shown as it is stored.
  * @typedef {{text: string, encoding: string, ttl: string} | null} Change Null deletes. An empty `ttl` keeps the deadline.
  */
 
@@ -29,8 +30,14 @@ export class Conflict extends Error {
 /** @type {(context: Context, key: string, parameters?: object) => string} */
 export const pathOf = ({ session, collection }, key, parameters) => url([session.root, collection, "*", key], parameters);
 
+/**
+ * Whether the content is the fields of a ROS message, and not its bytes.
+ * @type {(stored: Stored) => boolean}
+ */
+export const isDecoded = ({ headers }) => headers.has("Odgm-Ros-Type");
+
 /** @type {(stored: Stored) => boolean} */
-export const isWhole = ({ content, size }) => content.length === size;
+export const isWhole = (stored) => !isDecoded(stored) && stored.content.length === stored.size;
 
 /**
  * Returns null if the key has no value.
@@ -38,12 +45,18 @@ export const isWhole = ({ content, size }) => content.length === size;
  */
 export async function read(context, key) {
   if (key.includes("*")) throw new Error("A key must not contain *.");
-  const response = await request(pathOf(context, key, { preview: READ_BYTES }), { signal: context.signal }).catch((error) => {
+  const get = (raw) => request(pathOf(context, key, { preview: READ_BYTES, raw }), { signal: context.signal });
+  let mismatch;
+  const response = await get().catch((error) => {
+    if (error.status === 422) {
+      mismatch = error;
+      return get(1);
+    }
     if (error.code !== "NOT_FOUND") throw error;
   });
   if (!response) return null;
   const [headers, content] = [response.headers, new Uint8Array(await response.arrayBuffer())];
-  return { headers, content, text: decode(content), size: Number(headers.get("Odgm-Size") ?? content.length) };
+  return { headers, content, mismatch, text: decode(content), size: Number(headers.get("Odgm-Size") ?? content.length) };
 }
 
 /** @type {(content: Uint8Array) => string | null} */

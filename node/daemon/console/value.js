@@ -3,7 +3,7 @@
 import { request } from "./api.js";
 import { failure, fill, h } from "./dom.js";
 import { bytes, isJson, jsonTokens } from "./format.js";
-import { isWhole, pathOf } from "./stored.js";
+import { isDecoded, isWhole, pathOf } from "./stored.js";
 
 const SHOWN_BYTES = 1024;
 /** JSON with more tokens is shown as it is stored, because its layout would block the page for seconds. */
@@ -27,7 +27,8 @@ const imageFormat = ({ content, text }) => Object.keys(IMAGES).find((name) => te
 /** @type {(stored: Stored, label: string) => import("./dom.js").Child} */
 export function asText(stored, label) {
   const length = stored.text === null ? SHOWN_BYTES : stored.content.length;
-  const note = length < stored.size && h("small", {}, `The first ${bytes(length)} of ${bytes(stored.size)}`);
+  const [isCut, whole] = isDecoded(stored) ? [!isJson(stored.text), "its fields"] : [length < stored.size, bytes(stored.size)];
+  const note = isCut && h("small", {}, `The first ${bytes(length)} of ${whole}`);
   return [h("pre", { class: "value", tabindex: 0, "aria-label": label }, formatted(stored)), note];
 }
 
@@ -70,7 +71,8 @@ async function image(context, key, stored, format) {
 /** @type {(context: Context, key: string, stored: Stored) => Promise<void>} */
 export async function download(context, key, stored) {
   // The writer of a key must not choose which program opens the file.
-  const extension = imageFormat(stored) ?? (stored.text === null ? "bin" : isJson(stored.text) ? "json" : "txt");
+  const known = isDecoded(stored) ? "cdr" : imageFormat(stored);
+  const extension = known ?? (stored.text === null ? "bin" : isJson(stored.text) ? "json" : "txt");
   const name = key.endsWith(`.${extension}`) ? key : `${key}.${extension}`;
   h("a", { href: await blobUrl(context, key, stored, "application/octet-stream"), download: name.replaceAll("/", "_") }).click();
 }
@@ -82,7 +84,7 @@ export async function download(context, key, stored) {
  */
 async function blobUrl(context, key, stored, type) {
   const { signal } = context;
-  const content = isWhole(stored) ? stored.content : await (await request(pathOf(context, key), { signal })).arrayBuffer();
+  const content = isWhole(stored) ? stored.content : await (await request(pathOf(context, key, { raw: 1 }), { signal })).arrayBuffer();
   const address = URL.createObjectURL(new Blob([content], { type }));
   signal.addEventListener("abort", () => URL.revokeObjectURL(address));
   return address;

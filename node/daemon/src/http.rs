@@ -27,6 +27,7 @@ mod sweep;
 mod target;
 mod tls;
 mod token;
+mod topic;
 mod traffic;
 mod write;
 

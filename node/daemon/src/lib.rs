@@ -8,6 +8,7 @@ pub mod http;
 pub mod json;
 pub mod node;
 pub mod stopped;
+pub mod topics;
 
 // The whole node, and what is observed of it.
 mod context;

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::cluster::capture::CapturedNames;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::map::PlacedShard;
 use odgm_shard_server::cluster::program::RETAINED_SERIES;
@@ -123,6 +124,8 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
             limits.series = Retention::new(&collection.capture, bytes)
                 .filter(|_| formats >= RETAINED_SERIES)
                 .map(Arc::new);
+            limits.typed =
+                Some(CapturedNames::new(&collection.capture)).filter(CapturedNames::has_types).map(Arc::new);
             limits.inherited = inherited[name].clone();
             let wanting = WantedReplica {
                 collection: name.clone(),

@@ -6,6 +6,7 @@
 
 mod message;
 mod request;
+mod ros;
 mod state;
 
 /// A function to fuzz.
@@ -38,6 +39,8 @@ pub const BACKUP: Target =
 /// A CSV or JSON file.
 pub const IMPORT: Target =
     Target { name: "import", run: odgm_node::fuzz::import, seeds: odgm_node::fuzz::import_seeds };
+/// The definition of a ROS type, and a message.
+pub const ROS: Target = Target { name: "ros", run: ros::run, seeds: ros::seeds };
 
 /// All targets.
-pub const TARGETS: [Target; 6] = [REQUEST, STATE, ADMIN, HTTP, BACKUP, IMPORT];
+pub const TARGETS: [Target; 7] = [REQUEST, STATE, ADMIN, HTTP, BACKUP, IMPORT, ROS];

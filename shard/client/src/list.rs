@@ -227,6 +227,11 @@ impl Lister<'_> {
         }
     }
 
+    /// Returns how many ROS messages the filter and the aggregates have skipped, because they do not match their type.
+    pub fn undecodable(&self) -> u64 {
+        self.pages.undecodable.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     async fn advance(&mut self) -> Result<Option<Page>> {
         loop {
             match &mut self.progress {

@@ -11,6 +11,7 @@ use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::ask::{Question, Repeats};
 use super::{CollectionMeta, GridClient, Identity, Result, wire};
@@ -30,6 +31,18 @@ struct Captures<T> {
     collection: String,
     #[serde(default, deserialize_with = "crate::lenient::structs")]
     capture: Vec<T>,
+}
+
+/// Moves the ROS types into their captures. `@meta` has them apart, for the clients of version 0.3.
+fn with_ros_types(answer: Sample) -> Result<Sample> {
+    let mut meta: serde_json::Map<String, Value> = wire::json(&answer)?;
+    let Some(types) = meta.remove("ros_types") else { return Ok(answer) };
+    for capture in meta.get_mut("capture").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(ros_type) = capture["keys"].as_str().and_then(|keys| types.get(keys)) {
+            capture["ros_type"] = ros_type.clone();
+        }
+    }
+    Ok(Sample { payload: Some(Value::Object(meta).to_string().into()), ..answer })
 }
 
 impl GridClient {
@@ -54,7 +67,7 @@ impl GridClient {
             answer => answer?,
         };
         self.remember(collection, wire::json(&answer)?);
-        wire::json(&answer)
+        wire::json(&with_ros_types(answer)?)
     }
 
     /// Fetches the descriptions of a collection's captures. Nodes before version 0.3 report none.
@@ -64,7 +77,7 @@ impl GridClient {
     pub async fn captures<T: DeserializeOwned>(&self, collection: &CollectionName) -> Result<Vec<T>> {
         let answer = self.ask_meta(collection, None).await?;
         self.remember(collection, wire::json(&answer)?);
-        Ok(wire::json::<Captures<T>>(&answer)?.capture)
+        Ok(wire::json::<Captures<T>>(&with_ros_types(answer)?)?.capture)
     }
 
     /// Makes one attempt to fetch the captures of all collections that the login may use.
@@ -84,7 +97,7 @@ impl GridClient {
         for key in keys.into_iter().filter(|key| key.starts_with(&head)).flat_map(KeyExpr::try_from) {
             let mut replies = self.session.call(Call::new(key, self.options.deadline))?;
             while let Some(Ok(sample)) = replies.next().await {
-                let Captures { collection, capture } = wire::json(&sample)?;
+                let Captures { collection, capture } = wire::json(&with_ros_types(sample)?)?;
                 all.extend(
                     CollectionName::parse(&collection).ok().zip((!capture.is_empty()).then_some(capture)),
                 );

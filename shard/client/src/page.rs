@@ -1,6 +1,9 @@
 //! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
 //! is complete.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::model::{Aggregates, Filter, NameRange};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
@@ -74,6 +77,7 @@ pub(super) struct Pages {
     pub(super) range: NameRange,
     pub(super) thinning: Option<Thinning>,
     pub(super) last: Option<u32>,
+    pub(super) undecodable: Arc<AtomicU64>,
     pub(super) filter: Filter,
     pub(super) aggregates: Aggregates,
 }
@@ -86,6 +90,7 @@ impl Pages {
             range: NameRange::default(),
             thinning: None,
             last: None,
+            undecodable: Arc::default(),
             filter: Filter::default(),
             aggregates: Aggregates::default(),
         }
@@ -159,6 +164,7 @@ impl Pages {
             client.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;
         let call = Call { many: true, ..client.call(key, &given) };
         let (puts, end) = client.page(Plane::Data, (collection, partition), call).await?;
+        self.undecodable.fetch_add(end.undecodable.unwrap_or(0), Ordering::Relaxed);
         Ok((puts.into_iter().map(|put| Listed { key: put.key, found: put.found }).collect(), end))
     }
 }

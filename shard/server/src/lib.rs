@@ -30,6 +30,7 @@ pub mod repartition;
 #[doc(hidden)]
 pub mod replication;
 #[doc(hidden)]
+pub mod ros;
 pub mod runtime;
 #[doc(hidden)]
 pub mod shard;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
 use super::objects::read;
-use super::{aligned, description, health, repartition, slow};
+use super::{aligned, description, health, repartition, ros_types, slow};
 use crate::output::{self, Failure, Format, plain};
 use crate::terminal;
 
@@ -48,6 +48,7 @@ pub(super) async fn collection(
     format: Format,
     command: Collection,
 ) -> Result<(), Failure> {
+    let is_description = matches!(command, Collection::Describe { .. });
     let mut done = match command {
         Collection::Create {
             name,
@@ -58,6 +59,7 @@ pub(super) async fn collection(
             replication,
             storage,
             capture,
+            ros,
             series,
             drop_oldest_at,
             index,
@@ -67,6 +69,7 @@ pub(super) async fn collection(
                 Some(path) => read(path)?,
                 None => {
                     let mut capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
+                    capture.extend(ros_types::captures(&ros)?);
                     for capture in &mut capture {
                         capture.series = series;
                         capture.drop_oldest = drop_oldest_at.is_some();
@@ -89,8 +92,16 @@ pub(super) async fn collection(
                 description::settings::<CollectionDefinition>(client, &name, file.as_deref(), &given).await?;
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
-        Collection::Update { name, file, rid } => {
-            let body = description::settings::<UpdateBody>(client, &name, Some(&file), &read(&file)?).await?;
+        Collection::Update { name, file, ros, rid } => {
+            let given = match &file {
+                Some(path) => read(path)?,
+                None => {
+                    let topics = ros_types::captures(&ros)?;
+                    let present = description::fetch(client, Some(&name)).await?;
+                    ros_types::update(&present["settings"], topics).to_string().into_bytes()
+                }
+            };
+            let body = description::settings::<UpdateBody>(client, &name, file.as_deref(), &given).await?;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,
@@ -107,6 +118,11 @@ pub(super) async fn collection(
     if let (Format::Text, Value::Object(fields)) = (format, &mut done) {
         // The same as `name`.
         fields.remove("collection");
+        // A definition would fill the screen.
+        let captures = fields.get_mut("capture").and_then(Value::as_array_mut).filter(|_| !is_description);
+        for ros_type in captures.into_iter().flatten().filter_map(|capture| capture.get_mut("ros_type")) {
+            *ros_type = ros_type["name"].clone();
+        }
     }
     show_aligned(format, &done, &[&["partition", "serving"][..], &description::RELEASED_SETTINGS].concat())
 }

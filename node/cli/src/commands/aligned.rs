@@ -3,6 +3,9 @@
 
 use serde_json::{Map, Value};
 
+/// A longer cell, such as the definition of a ROS type, does not widen its column further.
+const MAX_COLUMN: usize = 100;
+
 type Fields = Map<String, Value>;
 
 /// Formats a reply. At every level, the fields named in `order` come first and the others alphabetically.
@@ -40,12 +43,12 @@ fn rows(items: &[Value], order: &[&str]) -> Vec<String> {
     let mut widths = vec![0; rows.iter().map(Vec::len).max().unwrap_or_default()];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
+            *width = cell.chars().count().min(MAX_COLUMN).max(*width);
         }
     }
     let line = |row: &Vec<String>| {
         let padded =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{:1$}", format!("{cell},"), width + 2));
+            row.iter().zip(&widths).map(|(cell, width)| format!("{:1$}", format!("{cell}, "), width + 2));
         format!("- {{{}}}", padded.collect::<String>().trim_end_matches([',', ' ']))
     };
     rows.iter().map(line).collect()

@@ -15,6 +15,7 @@ mod mirror;
 mod objects;
 mod records;
 mod recover;
+mod ros;
 #[cfg(test)]
 mod tests;
 
@@ -46,6 +47,7 @@ pub(super) use mirror::{Mirror, SyncArguments};
 pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
 pub(super) use records::*;
 pub(super) use recover::Recover;
+pub(super) use ros::RosTopics;
 
 /// A replicated object store for zenoh networks: run a node, or connect to one.
 #[derive(Debug, Parser)]
@@ -211,7 +213,7 @@ pub enum Command {
     },
     /// Load objects from CSV or JSON lines.
     Import(Import),
-    /// Write the objects of a collection as JSON lines or CSV.
+    /// Write the objects of a collection as JSON lines, CSV or MCAP.
     Export(Export),
     /// Write collections into one backup file, while clients continue.
     Backup(Backup),

@@ -1,6 +1,8 @@
 //! The own names of captured keys in arguments: `COLLECTION/NAME`, or only the name if it begins with the collection.
+//! A ROS topic is `COLLECTION/TOPIC`.
 
-use odgm_shard_client::{Consistency, GridClient};
+use odgm_node_daemon::topics::Topic;
+use odgm_shard_client::{ClientError, Consistency, GridClient};
 use odgm_shard_protocol::model::{ClaimEntry, Selection};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
@@ -8,11 +10,23 @@ use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
 use super::arguments::{Command, Fleet, KeyArgument, PatternArgument};
+use super::messages;
 use crate::output::Failure;
 
 /// Replaces the own names in a command by the stored keys.
 pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Result<(), Failure> {
-    let deletes = matches!(command, Command::Delete(_));
+    let mut resolver = Resolver { client, last: None };
+    let purpose = match &*command {
+        Command::Get(_) | Command::Fleet { .. } => Purpose::Newest,
+        Command::History(_) => Purpose::History,
+        Command::List(list) if list.is_total() || list.start.is_some() || list.stop.is_some() => {
+            Purpose::History
+        }
+        Command::List(_) | Command::Watch(_) => Purpose::AllKeys,
+        Command::Delete(_) => Purpose::Delete,
+        Command::Increment(_) | Command::Merge(_) => Purpose::Edit,
+        _ => Purpose::Write,
+    };
     let (keys, patterns) = match command {
         Command::Get(get) => (get.keys.iter_mut().collect(), vec![]),
         Command::Put(put) => (vec![&mut put.key], vec![]),
@@ -24,14 +38,17 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
         // Bounds refer to stored names.
         Command::List(list) if list.start.is_some() || list.stop.is_some() => {
+            resolver.topic_pattern(&mut list.pattern, purpose).await?;
             return list.pattern.check_parts().map_err(Failure::Usage);
         }
         Command::List(list) => (vec![], vec![&mut list.pattern]),
         Command::Watch(watch) => (vec![], vec![&mut watch.pattern]),
         _ => return Ok(()),
     };
-    let mut resolver = Resolver { client, last: None };
     for key in keys {
+        if resolver.topic_key(key, purpose).await? {
+            continue;
+        }
         resolver.key(key).await?;
         if key.key.entry.is_none()
             && resolver.last.as_ref().is_some_and(|(_, names)| names.retention(&key.key).is_some())
@@ -42,12 +59,26 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         }
     }
     for pattern in patterns {
-        if deletes {
+        if resolver.topic_pattern(pattern, purpose).await? {
+            continue;
+        }
+        if purpose == Purpose::Delete {
             resolver.check_object(pattern).await?;
         }
         resolver.pattern(pattern).await?;
     }
     Ok(())
+}
+
+/// Decides which keys a ROS topic stands for, because each of its types and versions has one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Newest,
+    History,
+    AllKeys,
+    Write,
+    Edit,
+    Delete,
 }
 
 struct Resolver<'a> {
@@ -57,9 +88,65 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
+    /// Returns the captures of a collection. They are narrowed if the path is a ROS topic, and no key with a value.
+    async fn names(&mut self, collection: &CollectionName, path: &str) -> Result<CapturedNames, Failure> {
+        let all = self.captures(collection).await?.clone();
+        Ok(match (all.topic(path), path.parse()) {
+            (Some(_), Ok(key)) if self.has_value(collection, &key).await? == Some(true) => all,
+            (topic, _) => topic.unwrap_or(all),
+        })
+    }
+
+    /// Sets the captures of an argument. Returns whether it is a ROS topic, and is thus resolved.
+    async fn topic_key(&mut self, argument: &mut KeyArgument, purpose: Purpose) -> Result<bool, Failure> {
+        let KeyArgument { collection, key, path, names } = argument;
+        **names = self.names(collection, path).await?;
+        if names.wanted_topic().is_none() {
+            return Ok(false);
+        }
+        let topic = Box::pin(Topic::find(self.client, collection, names)).await?;
+        *key = match purpose {
+            Purpose::Edit => {
+                return Err(Failure::Usage(format!(
+                    "{collection}/{path} is a ROS topic; replace its message with `odgm put`"
+                )));
+            }
+            Purpose::Write => topic.writable().map_err(ClientError::Refused)?,
+            Purpose::History => messages::readable(collection, names, &topic)?,
+            _ => topic.newest().map_err(ClientError::Refused)?,
+        };
+        Ok(true)
+    }
+
+    /// Like [`Resolver::topic_key`].
+    async fn topic_pattern(
+        &mut self,
+        argument: &mut PatternArgument,
+        purpose: Purpose,
+    ) -> Result<bool, Failure> {
+        let PatternArgument { collection, pattern, captured, names } = argument;
+        **names = self.names(collection, pattern.as_deref().unwrap_or_default()).await?;
+        let Some(name) = names.wanted_topic() else { return Ok(false) };
+        if purpose == Purpose::History && name.contains('*') {
+            return Err(Failure::Usage("totals and bounds take one topic, or the whole collection".into()));
+        }
+        if purpose != Purpose::AllKeys && !name.contains('*') {
+            let topic = Box::pin(Topic::find(self.client, collection, names)).await?;
+            if purpose == Purpose::History || topic.keys().count() == 1 {
+                let key = messages::readable(collection, names, &topic)?;
+                let samples = if purpose == Purpose::History && names.is_series() { "/*" } else { "" };
+                *pattern = Some(format!("{key}{samples}"));
+                return Ok(true);
+            }
+        }
+        *pattern = Some(format!("{}/*/*", &name[1..]));
+        *captured = Some((**names).clone());
+        Ok(true)
+    }
+
     /// A stored key that has a value keeps its spelling.
     async fn key(&mut self, argument: &mut KeyArgument) -> Result<(), Failure> {
-        let KeyArgument { collection, key, path } = argument;
+        let KeyArgument { collection, key, path, .. } = argument;
         let is_valid = key.to_string() == *path;
         let captured = self
             .matching(collection, path)
@@ -121,11 +208,7 @@ impl Resolver<'_> {
         if argument.captured.is_some() { Ok(()) } else { checked.map_err(Failure::Usage) }
     }
 
-    async fn matching(
-        &mut self,
-        collection: &CollectionName,
-        path: &str,
-    ) -> Result<Option<CapturedNames>, Failure> {
+    async fn captures(&mut self, collection: &CollectionName) -> Result<&CapturedNames, Failure> {
         if self.last.as_ref().is_none_or(|(last, _)| last != collection) {
             let specs = match self.client.captures(collection).await {
                 // The command itself reports the refusal.
@@ -134,14 +217,22 @@ impl Resolver<'_> {
             };
             self.last = Some((collection.clone(), CapturedNames::new(&specs)));
         }
-        let names = self.last.as_ref().map(|(_, names)| names);
+        Ok(&self.last.as_ref().expect("the captures were just fetched").1)
+    }
+
+    async fn matching(
+        &mut self,
+        collection: &CollectionName,
+        path: &str,
+    ) -> Result<Option<CapturedNames>, Failure> {
+        let names = self.captures(collection).await?;
         let after_collection = || {
-            names?.matching(path).filter(|_| {
+            names.matching(path).filter(|_| {
                 path.split_once('/')
                     .is_some_and(|(first, _)| !first.contains('*') && first != collection.as_str())
             })
         };
-        Ok(after_collection().or_else(|| names?.matching(&format!("{collection}/{path}"))))
+        Ok(after_collection().or_else(|| names.matching(&format!("{collection}/{path}"))))
     }
 }
 
@@ -158,11 +249,15 @@ impl PatternArgument {
 
     /// Adds the own name of a key to its JSON.
     pub(super) fn named(&self, key: &ObjectKey, shown: Value) -> Value {
-        self.captured.iter().fold(shown, |shown, names| names.named(key, shown))
+        let typed = self.names.has_types().then_some(&*self.names);
+        self.captured.as_ref().or(typed).into_iter().fold(shown, |shown, names| names.named(key, shown))
     }
 
-    /// Replaces a stored key in a line by its own name.
-    pub(super) fn renamed(&self, key: &ObjectKey, mut line: Vec<u8>) -> Vec<u8> {
+    /// Replaces a stored key in a line by its own name, or by its ROS topic and `suffix`.
+    pub(super) fn renamed(&self, key: &ObjectKey, suffix: &str, mut line: Vec<u8>) -> Vec<u8> {
+        if self.captured.is_none() || self.names.wanted_topic().is_some() {
+            return messages::renamed(&self.names, (&self.collection, key), suffix, line);
+        }
         let name = self.captured.as_ref().and_then(|names| names.name_of(key));
         if let Some(name) = name.filter(|name| !name.contains(char::is_control))
             && let stored = format!("{}/{key}", self.collection)

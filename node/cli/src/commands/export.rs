@@ -1,8 +1,11 @@
-//! `odgm export`: writes all keys of a collection to stdout, in a form that `odgm import` reads back equal.
+//! `odgm export`: writes all keys of a collection to stdout, in a form that `odgm import` reads back equal, or as
+//! a recording.
 
 mod fields;
 pub(super) mod jsonl;
+mod mcap_file;
 mod merge;
+mod recording;
 pub(super) mod table;
 
 use std::time::Instant;
@@ -15,16 +18,34 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use self::merge::Merge;
 use self::table::Table;
-use super::arguments::{Common, Export, RecordFormat};
+use super::arguments::{Common, Export, ExportFormat, RecordFormat};
 use super::progress::{self, Stream, Unit, counted};
 use super::session;
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failure> {
-    session::run(common, async |client| export(client, common.output, &arguments).await).await
+    let kind = match arguments.format {
+        ExportFormat::Mcap => {
+            let export = async |client: &GridClient| {
+                Box::pin(recording::export(client, common.output, &arguments)).await
+            };
+            return session::run(common, export).await;
+        }
+        _ if arguments.since.is_some() || arguments.until.is_some() || arguments.json_as_string => {
+            return Err(Failure::Usage("--since, --until and --json-as-string require --format mcap".into()));
+        }
+        ExportFormat::Jsonl => RecordFormat::Jsonl,
+        ExportFormat::Csv => RecordFormat::Csv,
+    };
+    session::run(common, async |client| export(client, common.output, &arguments, kind).await).await
 }
 
-async fn export(client: &GridClient, format: Format, arguments: &Export) -> Result<(), Failure> {
+async fn export(
+    client: &GridClient,
+    format: Format,
+    arguments: &Export,
+    kind: RecordFormat,
+) -> Result<(), Failure> {
     let (started, collection) = (Instant::now(), &arguments.collection);
     let meta = client.meta(collection).await?;
     // A bar would garble data that goes to the same terminal.
@@ -37,7 +58,7 @@ async fn export(client: &GridClient, format: Format, arguments: &Export) -> Resu
         bar.set_length(client.collection(collection.as_str())?.list("**").totals().await?.count);
     }
 
-    let (mut merge, kind) = (Merge::new(client, collection, meta.partitions), arguments.format);
+    let mut merge = Merge::new(client, collection, meta.partitions);
     let mut writing = spawn_blocking(move || Sink::new(kind));
     while let Some(chunk) = merge.next_chunk().await? {
         bar.inc(chunk.len() as u64);

@@ -1,9 +1,12 @@
 //! `odgm list`.
 
+use odgm_node_daemon::json::sample_time;
+use odgm_node_daemon::topics::Decoded;
 use odgm_shard_client::{self as client, Find, GridClient, Lister, Selected, Totals};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::arguments::{Consistency, List};
+use super::messages;
 use crate::output::{self, Failure, Format};
 
 /// Keys per page of a list.
@@ -13,14 +16,18 @@ const PAGE: usize = 500;
 type Aggregate = fn(Lister<'static>, &str) -> Lister<'static>;
 
 pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Result<(), Failure> {
+    let names = &list.pattern.names;
+    let reads_fields =
+        !list.conditions.is_empty() || [&list.sum, &list.min, &list.max].into_iter().any(Option::is_some);
     let chunks = match (&list.pattern.pattern, list.pattern.key()) {
+        (None, _) if reads_fields && names.has_types() && names.is_series() => "*/*".to_owned(),
         (None, _) => "*".to_owned(),
         // An object: its value and its entries.
         (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
         (Some(pattern), _) => pattern.clone(),
     };
     let collection = &list.pattern.collection;
-    let is_total = list.count || list.sum.is_some() || list.min.is_some() || list.max.is_some();
+    let is_total = list.is_total();
     if is_total && list.pattern.captured.is_some() {
         let hint = "totals do not match the own names of captured keys: select their objects, such as 'fleet/robot7%2F$*'";
         list.pattern.check_parts().map_err(|_| Failure::Usage(hint.into()))?;
@@ -48,24 +55,39 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         }
     }
     if !columns.is_empty() {
-        return Ok(output::line(totals_text(format, &columns, lister.totals().await?))?);
+        let totals = lister.totals().await?;
+        warn_of_undecodable(&lister);
+        return Ok(output::line(totals_text(format, &columns, totals))?);
     }
     let mut left = list.limit.unwrap_or(usize::MAX);
     let mut shown = 0;
     while left > 0 {
         let Some(mut page) = lister.next_page().await? else { break };
         page.objects.retain(|listed| list.pattern.selects(&listed.key));
-        for listed in page.objects.iter().take(left) {
+        if names.is_series() && names.wanted_topic().is_some() {
+            page.objects.retain(|listed| listed.key.entry.is_some());
+        }
+        for listed in page.objects.iter_mut().take(left) {
+            let decoded = match list.values && !list.raw {
+                true => messages::decode(names, format, &listed.key, &mut listed.found),
+                false => Decoded::Unchanged,
+            };
+            let time = names.is_series().then(|| sample_time(listed)).flatten();
+            let time = time.map(|time| format!("\t{time}")).unwrap_or_default();
             match format {
-                Format::Text => output::line(
-                    list.pattern.renamed(&listed.key, output::listed_line(collection, listed, list.values)),
-                )?,
+                Format::Text => output::line(list.pattern.renamed(
+                    &listed.key,
+                    &time,
+                    output::listed_line(collection, listed, list.values),
+                ))?,
                 Format::Json => {
                     let partition = Some(page.partition);
                     let object =
                         output::found_json(collection, partition, &listed.key, &listed.found, list.values);
                     output::raw(if shown == 0 { b"[\n" } else { b",\n" })?;
-                    output::raw(list.pattern.named(&listed.key, object).to_string().as_bytes())?;
+                    output::raw(
+                        list.pattern.named(&listed.key, decoded.annotate(object)).to_string().as_bytes(),
+                    )?;
                 }
             }
             shown += 1;
@@ -75,7 +97,17 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     if format == Format::Json {
         output::line(if shown == 0 { "[]" } else { "\n]" })?;
     }
+    warn_of_undecodable(&lister);
     Ok(())
+}
+
+fn warn_of_undecodable(lister: &Lister<'_>) {
+    if lister.undecodable() > 0 {
+        let skipped = super::progress::counted(lister.undecodable(), "ROS message");
+        output::say(&format!(
+            "warning: skipped {skipped} that cannot be decoded; --values without a filter shows why"
+        ));
+    }
 }
 
 /// Formats the requested totals. As text, a single one is only its number, for use in scripts.

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
+use odgm_node_daemon::topics::Decoded;
 use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
@@ -11,24 +12,20 @@ use serde_json::{Value, json};
 
 use super::arguments::{Delete, Get, Increment, KeyArgument, Merge, PatternArgument, Put, Touch, Txn};
 use super::list::{consistency, selected};
+use super::messages;
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
     let mut failure = None;
-    for KeyArgument { collection, key, .. } in &get.keys {
-        match client.get(collection, key, consistency(get.cons)).await {
-            Ok(found) if get.raw => output::raw(&found.value)?,
-            Ok(found) if format == Format::Text => output::line(&found.value)?,
-            Ok(found) => {
-                let partition = client.partition(collection, &key.object).await?;
-                output::line(output::found_json(collection, Some(partition), key, &found, true).to_string())?;
-            }
-            Err(error @ ClientError::Refused(_)) if get.keys.len() > 1 => {
-                let error = Failure::from(error);
+    for key in &get.keys {
+        match get_one(client, format, &get, key).await {
+            Err(error @ (Failure::Client(ClientError::Refused(_)) | Failure::Refused(_)))
+                if get.keys.len() > 1 =>
+            {
                 error.report(format);
                 failure = Some(error);
             }
-            Err(error) => return Err(error.into()),
+            printed => printed?,
         }
     }
     match failure {
@@ -37,8 +34,28 @@ pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result
     }
 }
 
+async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgument) -> Result<(), Failure> {
+    let KeyArgument { collection, key, path, names } = key;
+    let mut found = client.get(collection, key, consistency(get.cons)).await?;
+    if get.raw {
+        return Ok(output::raw(&found.value)?);
+    }
+    match messages::decode(names, format, key, &mut found) {
+        Decoded::Failed(cause) => {
+            Err(Failure::Refused(format!("{collection}/{path}: {cause}; --raw prints its bytes")))
+        }
+        _ if format == Format::Text => Ok(output::line(&found.value)?),
+        decoded => {
+            let partition = client.partition(collection, &key.object).await?;
+            let shown = output::found_json(collection, Some(partition), key, &found, true);
+            Ok(output::line(decoded.annotate(shown).to_string())?)
+        }
+    }
+}
+
 pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result<(), Failure> {
     let value = argument_or_file(put.value, put.file.as_deref())?;
+    Box::pin(messages::check_put(client, &put.key, &value)).await?;
     let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
     let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
     let KeyArgument { collection, key, .. } = &put.key;
@@ -77,6 +94,11 @@ pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
 pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) -> Result<(), Failure> {
     for pattern in &delete.keys {
         let Some(KeyArgument { collection, key, .. }) = pattern.key() else {
+            if delete.only.condition() != Condition::None || delete.rid.is_some() {
+                return Err(Failure::Refused(
+                    "a condition or --rid needs a topic with exactly one stored key".into(),
+                ));
+            }
             delete_all(client, format, pattern).await?;
             continue;
         };
@@ -92,7 +114,11 @@ pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) 
 /// concurrently may remain.
 async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
     let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
-    let mut lister = client.list(selected(&pattern.collection, pattern.requested(chunks)));
+    let chunks = match pattern.names.wanted_topic() {
+        Some(_) => pattern.names.without_samples(),
+        None => pattern.requested(chunks),
+    };
+    let mut lister = client.list(selected(&pattern.collection, chunks));
     let mut deleted = 0_u64;
     while let Some(page) = lister.next_page().await? {
         for listed in page.objects.iter().filter(|listed| pattern.selects(&listed.key)) {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use odgm_node_daemon::json::{sample_time, step_time};
+use odgm_node_daemon::topics::Topic;
 use odgm_shard_client::{ClientError, GridClient, Listed, Lister, Selected};
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
@@ -12,17 +13,18 @@ use odgm_shard_server::cluster::capture::CapturedNames;
 
 use super::arguments::{History, KeyArgument};
 use super::list::selected;
+use super::messages;
 use crate::output::{self, Failure, Format};
 
 /// Samples per page.
 const PAGE: usize = 1000;
 
-/// Returns the collection and the object of the series that the key names, if any.
+/// Returns the collection, the object and the captures of the series that the key names, if any.
 pub(super) async fn find(
     client: &GridClient,
     history: &History,
-) -> Result<Option<(CollectionName, ObjectKey)>, Failure> {
-    let KeyArgument { collection, key, path } = &history.key;
+) -> Result<Option<(CollectionName, ObjectKey, CapturedNames)>, Failure> {
+    let KeyArgument { collection, key, path, .. } = &history.key;
     let whole = format!("{collection}/{path}");
     let stored = |names: &CapturedNames, name: &str| names.matching(name)?.stored()?.parse().ok();
     let named = match client.captures(collection).await {
@@ -30,17 +32,21 @@ pub(super) async fn find(
         specs => Some(CapturedNames::new(&specs?)),
     };
     if let Some(names) = named.as_ref().filter(|names| names.is_series()) {
+        if let Some(names) = names.topic(path) {
+            let topic = Box::pin(Topic::find(client, collection, &names)).await?;
+            return Ok(Some((collection.clone(), messages::readable(collection, &names, &topic)?, names)));
+        }
         let object = stored(names, path)
             .or_else(|| stored(names, &whole))
             .or_else(|| key.entry.is_none().then(|| key.clone()));
         let unknown = || Failure::Usage(format!("collection {collection} captures no key {path}"));
-        return Ok(Some((collection.clone(), object.ok_or_else(unknown)?)));
+        return Ok(Some((collection.clone(), object.ok_or_else(unknown)?, names.clone())));
     }
     if named.is_none() || history.since.is_some() || history.until.is_some() || history.step.is_some() {
         for (other, specs) in client.all_captures().await? {
             let names = CapturedNames::new(&specs);
             if let Some(object) = stored(&names, &whole).filter(|_| names.is_series()) {
-                return Ok(Some((other, object)));
+                return Ok(Some((other, object, names)));
             }
         }
     }
@@ -54,9 +60,12 @@ pub(super) async fn find(
 pub(super) async fn print(
     client: &GridClient,
     format: Format,
-    (collection, key): (CollectionName, ObjectKey),
+    (collection, key, mut names): (CollectionName, ObjectKey, CapturedNames),
     history: &History,
 ) -> Result<(), Failure> {
+    if history.raw || history.of.is_some() {
+        names.remove_types();
+    }
     let partition = Some(client.partition(&collection, &key.object).await?);
     let (start, stop) = (history.since.map_or(0, ntp64), history.until.map_or(u64::MAX, ntp64));
     let list = |page: usize| {
@@ -70,7 +79,8 @@ pub(super) async fn print(
         }
     };
     let mut is_empty = true;
-    let mut show = |sample: Listed| {
+    let mut show = |mut sample: Listed| {
+        let decoded = messages::decode(&names, format, &sample.key, &mut sample.found);
         let time = if history.step.is_some() { step_time(&sample) } else { sample_time(&sample) };
         let Some(time) = time else { return Ok(()) };
         let separator = if std::mem::take(&mut is_empty) { '[' } else { ',' };
@@ -79,7 +89,7 @@ pub(super) async fn print(
         }
         let mut shown = output::found_json(&collection, None, &sample.key, &sample.found, true);
         shown["time"] = time.into();
-        output::raw(format!("{separator}\n{shown}").as_bytes())
+        output::raw(format!("{separator}\n{}", decoded.annotate(shown)).as_bytes())
     };
     let mut left = history.limit.unwrap_or(usize::MAX);
     let mut lister = match history.limit {
@@ -102,9 +112,10 @@ pub(super) async fn print(
             }
         }
     }
+    let name = names.wanted_topic().map_or_else(|| format!("/{key}"), str::to_owned);
     match format {
         Format::Json => output::line(if is_empty { "[]" } else { "\n]" })?,
-        Format::Text if is_empty => output::say(&format!("{collection}/{key} has no sample in that range")),
+        Format::Text if is_empty => output::say(&format!("{collection}{name} has no sample in that range")),
         Format::Text => {}
     }
     Ok(())
@@ -120,7 +131,7 @@ async fn tail(mut lister: Lister<'static>, count: usize) -> Result<VecDeque<List
     Ok(newest)
 }
 
-fn ntp64(time: SystemTime) -> u64 {
+pub(super) fn ntp64(time: SystemTime) -> u64 {
     let nanoseconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
     u64::try_from((nanoseconds << 32) / 1_000_000_000).unwrap_or(u64::MAX)
 }

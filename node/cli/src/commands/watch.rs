@@ -6,9 +6,17 @@ use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
 
 use super::arguments::{History, WatchArguments};
+use super::messages;
 use crate::output::{self, Failure, Format};
 
-pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArguments) -> Result<(), Failure> {
+pub(super) async fn watch(
+    client: &GridClient,
+    format: Format,
+    mut watch: WatchArguments,
+) -> Result<(), Failure> {
+    if watch.raw {
+        watch.pattern.names.remove_types();
+    }
     let collection = &watch.pattern.collection;
     let chunks = match (&watch.pattern.pattern, watch.pattern.key()) {
         (None, _) => "**".to_owned(),
@@ -21,6 +29,7 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
         None if watch.initial => client.collection(collection.as_str())?.watch_with_values(&chunks).await?,
         None => client.collection(collection.as_str())?.watch_from_now(&chunks).await?,
     };
+    let given = watch.pattern.names.wanted_topic().map_or(given.as_str(), |topic| &topic[1..]);
     output::say(&format!("watching {collection}/{given}"));
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let (mut left, mut warned) = (watch.count.unwrap_or(u64::MAX), None);
@@ -29,7 +38,7 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
             next = events.next() => next,
             _ = &mut interrupted => return Ok(()),
         };
-        let (seen, event) = match next {
+        let (seen, mut event) = match next {
             Ok(next) => next.ok_or_else(closed)?,
             Err(error) => {
                 let Some(consequence) = consequence(&error).filter(|_| watch.from.is_none()) else {
@@ -45,12 +54,13 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
             continue;
         }
         (left, warned) = (left - 1, None);
+        let decoded = messages::decode_event(&watch.pattern.names, format, &mut event);
         match format {
             Format::Text if watch.time => {
-                output::line(watch.pattern.renamed(&event.key, timed_line(collection, &event)))?
+                output::line(watch.pattern.renamed(&event.key, "", timed_line(collection, &event)))?
             }
             Format::Text => {
-                output::line(watch.pattern.renamed(&event.key, output::event_line(collection, &event)))?
+                output::line(watch.pattern.renamed(&event.key, "", output::event_line(collection, &event)))?
             }
             Format::Json => {
                 let mut shown = watch.pattern.named(&event.key, output::event_json(collection, &event));
@@ -64,7 +74,7 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
                 if watch.time {
                     shown["time"] = json!(output::event_time(&event));
                 }
-                output::line(shown.to_string())?;
+                output::line(decoded.annotate(shown).to_string())?;
             }
         }
     }
@@ -82,7 +92,10 @@ fn consequence(error: &ClientError) -> Option<&'static str> {
 }
 
 pub(super) async fn history(client: &GridClient, format: Format, history: History) -> Result<(), Failure> {
-    let History { key, limit, since, until, .. } = history;
+    let History { mut key, limit, since, until, raw, .. } = history;
+    if raw {
+        key.names.remove_types();
+    }
     let mut events = client.history(&key.collection, &key.key).await?;
     let oldest = events.first().filter(|oldest| since.is_some() && oldest.found.committed() > since);
     if oldest.is_some_and(|oldest| oldest.found.version != 1) {
@@ -95,12 +108,17 @@ pub(super) async fn history(client: &GridClient, format: Format, history: Histor
     match format {
         Format::Text if events.is_empty() => output::say(&format!("no change of {key} is retained")),
         Format::Text => {
-            newest.iter().try_for_each(|event| output::line(timed_line(&key.collection, event)))?
+            for mut event in newest.iter().cloned() {
+                messages::decode_event(&key.names, format, &mut event);
+                let line = timed_line(&key.collection, &event);
+                output::line(messages::renamed(&key.names, (&key.collection, &event.key), "", line))?;
+            }
         }
         Format::Json => {
-            for (number, event) in newest.iter().enumerate() {
-                let mut shown = output::event_json(&key.collection, event);
-                shown["time"] = json!(output::event_time(event));
+            for (number, mut event) in newest.iter().cloned().enumerate() {
+                let decoded = messages::decode_event(&key.names, format, &mut event);
+                let mut shown = decoded.annotate(output::event_json(&key.collection, &event));
+                shown["time"] = json!(output::event_time(&event));
                 output::raw(format!("{}\n{shown}", if number == 0 { '[' } else { ',' }).as_bytes())?;
             }
             output::line(if newest.is_empty() { "[]" } else { "\n]" })?;

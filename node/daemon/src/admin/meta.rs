@@ -156,6 +156,11 @@ fn sample(
         for capture in captures.iter_mut().filter(|capture| capture.drop_oldest) {
             description["drop_oldest"] = std::mem::take(&mut capture.drop_oldest).into();
         }
+        for capture in &mut captures {
+            if let Some(ros_type) = capture.ros_type.take() {
+                description["ros_types"][&capture.keys] = json!(ros_type);
+            }
+        }
         description["capture"] = json!(captures);
     }
     Some(json_sample(KeyExpr::try_from(format!("{prefix}{name}")).ok()?, &description))

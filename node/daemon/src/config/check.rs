@@ -373,6 +373,7 @@ impl Configuration {
                 own.capture.iter().flat_map(|spec| all[..n].iter().map(move |other| (spec, other)));
             let checked = capture::resolve(&own.capture, &[])
                 .and_then(|_| capture::check_root(&own.capture, &self.cluster.root))
+                .and_then(|()| capture::check_indexes(&own.capture, own.spec.indexes.len()))
                 .and_then(|()| {
                     pairs.try_for_each(|(spec, other)| {
                         capture::check_disjoint(

@@ -21,7 +21,8 @@ const PREFLIGHT: [(&str, &str); 4] = [
     ("access-control-max-age", "7200"),
 ];
 const EXPOSED: &str = "Allow, ETag, Odgm-Attachment, Odgm-Created-Revision, Odgm-Encoding, Odgm-Expires-Unix-Ms, \
-                       Odgm-Revision, Odgm-Size, Odgm-Ttl-Ms, Odgm-Version, Retry-After, WWW-Authenticate";
+                       Odgm-Revision, Odgm-Ros-Other-Types, Odgm-Ros-Type, Odgm-Size, Odgm-Ttl-Ms, Odgm-Version, \
+                       Retry-After, WWW-Authenticate";
 
 /// Returns the origin of a request, if it is listed.
 pub(super) fn listed_origin(options: &HttpSection, request: &Request) -> Option<HeaderValue> {

@@ -13,12 +13,32 @@ use serde_json::Value;
 
 use super::preview::{self, Preview};
 use crate::json;
+use crate::topics::Decoded;
 
 /// The bytes of a value in one piece. A multiple of 3, so that base64 needs no padding in between.
 const PIECE_BYTES: usize = 12 << 10;
 
 /// Returns a change as JSON.
 pub(super) fn change_json(
+    collection: &CollectionName,
+    captured: &CapturedNames,
+    preview: Option<Preview>,
+    mut event: Event,
+) -> Value {
+    let decoded = decode(captured, preview, &mut event);
+    decoded.annotate(plain_json(collection, captured, preview, event))
+}
+
+fn decode(captured: &CapturedNames, preview: Option<Preview>, event: &mut Event) -> Decoded {
+    let extent = preview::extent(preview, preview::MAX_MESSAGE_IN_JSON);
+    if event.deleted {
+        Decoded::Unchanged
+    } else {
+        Decoded::replace(captured, &event.key, &mut event.found, extent)
+    }
+}
+
+fn plain_json(
     collection: &CollectionName,
     captured: &CapturedNames,
     preview: Option<Preview>,
@@ -36,14 +56,17 @@ pub(super) fn pieces(
     id: &str,
     mut event: Event,
 ) -> impl Iterator<Item = Bytes> + use<> {
+    let decoded = decode(captured, preview, &mut event);
     let mut rest = if preview.is_none() && event.found.value.len() > PIECE_BYTES {
         std::mem::take(&mut event.found.value)
     } else {
         Bytes::new()
     };
     let start = format!("id: {id}\nevent: {}\ndata: ", json::event_kind(&event));
-    let (mut data, is_text) =
-        (change_json(collection, captured, preview, event), std::str::from_utf8(&rest).is_ok());
+    let (mut data, is_text) = (
+        decoded.annotate(plain_json(collection, captured, preview, event)),
+        std::str::from_utf8(&rest).is_ok(),
+    );
     let (first, last) = match data.as_object_mut().filter(|_| !rest.is_empty()) {
         None => (format!("{start}{data}\n\n"), None),
         Some(members) => {

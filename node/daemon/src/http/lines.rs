@@ -27,6 +27,7 @@ use super::site::Site;
 use super::sweep::Sweep;
 use super::target::{Objects, Parameters};
 use crate::json;
+use crate::topics::Decoded;
 
 /// Number of keys or changes in a page.
 const PAGE: u64 = 1000;
@@ -57,6 +58,7 @@ struct Lines {
 #[derive(Clone)]
 struct Progress {
     count: u64,
+    undecodable: Option<u64>,
     next: String,
     /// The revision of the first page, at which a replay ends.
     revision: u64,
@@ -107,6 +109,8 @@ pub(super) async fn stream(
         true => Sweep::run(&site, &objects, layout, &parameters).await,
         false => None,
     };
+    let omitted =
+        (objects.other_keys > 0).then(|| [("odgm-ros-other-types", objects.other_keys.to_string())]);
     let mut lines = Lines {
         site,
         objects,
@@ -133,7 +137,7 @@ pub(super) async fn stream(
         });
         Some((page, (lines, seat)))
     });
-    Ok(([(header::CONTENT_TYPE, "application/jsonl")], streamed(first, rest)).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], omitted, streamed(first, rest)).into_response())
 }
 
 /// Turns a `where` that is given as text into the JSON that the shards take.
@@ -197,12 +201,18 @@ impl Lines {
             lines.clear();
         }
         end.count += listed;
+        if let Some(skipped) = earlier.as_ref().and_then(|earlier| earlier.undecodable) {
+            *end.undecodable.get_or_insert(0) += skipped;
+        }
         let revision = earlier.map_or(end.revision, |earlier| earlier.revision);
         let has_more = |next: &String| !is_replay || next.parse().is_ok_and(|next: u64| next <= revision);
         match end.next.clone().filter(|next| {
             has_more(next) && self.newest.is_none() && self.limit.is_some_and(|limit| end.count < limit)
         }) {
-            Some(next) => self.progress = Some(Progress { count: end.count, next, revision }),
+            Some(next) => {
+                self.progress =
+                    Some(Progress { count: end.count, undecodable: end.undecodable, next, revision })
+            }
             None => {
                 self.partitions.start += 1;
                 lines.extend(self.wants_end.then(|| json!(end)));
@@ -238,7 +248,12 @@ impl Lines {
         let Objects { collection, captured, .. } = &self.objects;
         let (partition, parameters) = (Partition(self.partitions.start), &self.parameters);
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
+        let extent = preview::extent(self.preview, preview::MAX_MESSAGE_IN_JSON);
         let line = |mut listed: Listed| {
+            let decoded = match with_values && !parameters.contains_key("of") {
+                true => Decoded::replace(captured, &listed.key, &mut listed.found, extent),
+                false => Decoded::Unchanged,
+            };
             let cut = self.preview.map(|preview| preview.cut(&mut listed.found.value));
             let mut shown =
                 json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values);
@@ -247,7 +262,7 @@ impl Lines {
             } else if captured.is_series() {
                 shown["time"] = json!(json::sample_time(&listed));
             }
-            captured.named(&listed.key, preview::insert(cut, shown))
+            captured.named(&listed.key, decoded.annotate(preview::insert(cut, shown)))
         };
         keys.into_iter().filter(|listed| captured.selects(&listed.key)).map(line).collect()
     }

@@ -19,6 +19,7 @@ paths:
         - &timeout {name: timeout, in: query, description: How long the node works on the request, schema: &duration {$ref: "#/components/schemas/Duration"}}
         - &cons {name: cons, in: query, description: By default the strongest consistency of the collection, schema: {type: string, enum: [linearizable, local]}}
         - {name: preview, in: query, description: Only so many bytes of the value, schema: {type: integer, minimum: 0, maximum: 8388608}}
+        - &raw {name: raw, in: query, description: "ROS messages as they are stored, instead of their fields as JSON", schema: &flag {type: integer, enum: [0, 1]}}
         - &ifMatch {name: If-Match, in: header, description: "ETags or revisions, of which one must be current; `*`: the key must have a value", schema: &string {type: string}}
         - &ifNoneMatch {name: If-None-Match, in: header, description: "ETags or revisions, of which none may be current; `*`: the key must have no value", schema: *string}
       responses: &value
@@ -95,10 +96,11 @@ paths:
         - {name: key, in: query, required: true, example: "**", description: "A pattern with a wildcard: `*`, `**`, `robot$*`, `alice/*`", schema: {type: string, pattern: '\*'}}
         - {name: where, in: query, example: /battery < 90, description: "Conditions as text, or as a JSON list of `[pointer, operator, value]`", schema: *string}
         - &limit {name: limit, in: query, description: The maximum number of results of each partition, schema: {type: integer, format: int64, minimum: 1}}
-        - &end {name: end, in: query, example: 1, description: Each partition finishes with an END, schema: &flag {type: integer, enum: [0, 1]}}
+        - &end {name: end, in: query, example: 1, description: Each partition finishes with an END, schema: *flag}
         - &keys {name: keys, in: query, description: Omit the values, schema: *flag}
         - &preview {name: preview, in: query, description: "Only so many bytes of each value, and its `size`", schema: {type: integer, minimum: 0, maximum: 4096}}
-        - &captured {name: captured, in: query, description: "The own name of captured keys. `key` must be `**`", schema: *string}
+        - &captured {name: captured, in: query, description: "The own name of captured keys, or a ROS topic. `key` must be `**`", schema: *string}
+        - *raw
         - {name: cursor, in: query, description: "`next` of an END. Needs a partition number", schema: *string}
         - {name: start, in: query, description: The first id or entry, schema: *string}
         - {name: stop, in: query, description: The id or entry before which the list ends, schema: *string}
@@ -127,7 +129,7 @@ paths:
     get:
       operationId: changes
       summary: Replay or watch changes
-      description: "`Accept: text/event-stream` makes it a watch, which takes only `key`, `captured`, `from` and `preview`."
+      description: "`Accept: text/event-stream` makes it a watch, which takes only `key`, `captured`, `from`, `preview` and `raw`."
       parameters:
         - *collection
         - *partitions
@@ -140,6 +142,7 @@ paths:
         - *keys
         - *preview
         - *captured
+        - *raw
         - *timeout
       responses:
         "200":
@@ -325,6 +328,7 @@ components:
         Odgm-Expires-Unix-Ms: {description: When the key expires, schema: *number}
         Odgm-Ttl-Ms: {description: "The time until then, by the clock of this node", schema: *number}
         Odgm-Size: {description: "With `preview`, the bytes of the whole value", schema: *number}
+        Odgm-Ros-Type: {description: The type of a ROS message that was decoded to JSON, schema: *string}
         Odgm-Encoding: {description: The exact encoding, schema: *string}
         Odgm-Attachment: {description: "The writer's attachment, in base64", schema: *string}
       content: {"*/*": {}}
@@ -333,7 +337,7 @@ components:
       headers: {ETag: *etag}
       content: {application/json: {schema: {$ref: "#/components/schemas/Written"}}}
     Refused:
-      description: A refusal. Its `code` decides the status, except that a failed condition in a header is 412
+      description: A refusal. Its `code` decides the status, except that a failed condition in a header is 412, and a ROS message that cannot be decoded is 422
       headers: {Retry-After: {description: Seconds until a retry, schema: *number}}
       content: {application/json: {schema: {$ref: "#/components/schemas/Refusal"}}}
   schemas:
@@ -370,6 +374,9 @@ components:
         object: *string
         entry: *string
         captured_key: *string
+        ros_topic: *string
+        ros_type: {type: string, description: "The type of a ROS message, whose fields are in `value` as JSON"}
+        decode_error: {type: string, description: Why a ROS message is shown as it is stored}
         value: {type: [string, "null"], description: A value that is UTF-8; null for an object with only entries}
         base64: {type: string, description: Any other value}
         size: *number
@@ -396,6 +403,7 @@ components:
         sum: &total {type: [number, "null"]}
         min: *total
         max: *total
+        undecodable: {type: integer, description: The ROS messages that a filter or an aggregate could not read}
     Transaction:
       type: object
       description: If all checks hold, the steps in `then` run, otherwise those in `else`

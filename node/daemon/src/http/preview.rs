@@ -9,9 +9,13 @@ use super::error::Result;
 use super::headers::invalid;
 use super::target::Parameters;
 use crate::json::value_json;
+use crate::topics::Extent;
 
 /// The longest preview in a list, replay or event stream, each of which holds its own copy.
 pub(super) const MAX_IN_JSON: usize = 4096;
+
+/// The longest JSON of a ROS message there.
+pub(super) const MAX_MESSAGE_IN_JSON: usize = 1 << 20;
 
 /// The maximum number of bytes of each value.
 #[derive(Debug, Clone, Copy)]
@@ -49,6 +53,11 @@ impl Preview {
             (0..=self.0.min(value.len())).rfind(|end| text.is_none_or(|text| text.is_char_boundary(*end)));
         &value[..end.unwrap_or_default()]
     }
+}
+
+/// Returns how much of a ROS message is decoded.
+pub(super) fn extent(preview: Option<Preview>, max_bytes: usize) -> Extent {
+    preview.map_or(Extent::Whole(max_bytes), |Preview(bytes)| Extent::Start(bytes))
 }
 
 /// What remains of a value.

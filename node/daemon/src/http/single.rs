@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use odgm_shard_client::RawRequest;
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::refusal::former_partition;
+use odgm_shard_protocol::protocol::refusal::{JSON, former_partition};
 use odgm_shard_protocol::protocol::request::Body;
 use odgm_shard_protocol::protocol::{Attachment, Code, Plane, Refusal};
 use odgm_shard_server::ntp::unix_ms;
@@ -23,11 +23,12 @@ use super::body::receive;
 use super::conditions::{Conditions, Tag};
 use super::error::{HttpError, Result};
 use super::headers::{ATTACHMENT, add_request_id};
-use super::preview::Preview;
+use super::preview::{self, Preview};
 use super::seats::{Kind, Seat, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 use super::write;
+use crate::topics::{self, MAX_JSON_BYTES};
 
 /// The longest preview of one key: the size limit of a value.
 const MAX_PREVIEW_BYTES: usize = 8 << 20;
@@ -41,12 +42,24 @@ pub(super) async fn read(
     // A response cannot be left out.
     parameters.remove("missing");
     let preview = Preview::take(&mut parameters, MAX_PREVIEW_BYTES)?;
-    let sample = site.client.send_raw(request(site, objects, parameters).await?).await?;
+    let with_value = parameters.get("keys").is_none_or(|keys| keys != "1");
+    let decoder =
+        objects.pattern.parse().ok().filter(|_| with_value).and_then(|key| objects.captured.decoder(&key));
+    let mut sample = site.client.send_raw(request(site, objects.clone(), parameters).await?).await?;
     let numbers = numbers(&sample)?;
     let mut described = describe(&numbers);
     conditions.check_matching(tag(&numbers))?;
     if conditions.is_excluded(tag(&numbers)) {
         return Ok((StatusCode::NOT_MODIFIED, described).into_response());
+    }
+    let stored_bytes = sample.payload.as_ref().map_or(0, |payload| payload.len());
+    if let Some(decoder) = decoder {
+        let json = preview::extent(preview, MAX_JSON_BYTES)
+            .json(&decoder, sample.payload.as_deref().unwrap_or_default());
+        sample.payload = Some(json.map_err(|cause| undecodable(&cause))?.text.into());
+        sample.encoding = JSON.to_owned();
+        let name = HeaderValue::try_from(decoder.ros_type.name());
+        described.extend(name.map(|name| (HeaderName::from_static("odgm-ros-type"), name)));
     }
     let reserved = site.memory.values.try_reserve(sample.size()).ok_or_else(|| busy("response_bytes"))?;
     described.insert(header::CONTENT_TYPE, media_type(&sample.encoding));
@@ -57,10 +70,15 @@ pub(super) async fn read(
     described.extend(attachment.map(|attachment| (ATTACHMENT, attachment)));
     let mut value = sample.payload.unwrap_or_default();
     if let Some(preview) = preview {
-        described.insert("odgm-size", value.len().into());
+        described.insert("odgm-size", stored_bytes.into());
         value.truncate(preview.start(&value).len());
     }
     Ok((described, reserved.attach(value)).into_response())
+}
+
+fn undecodable(cause: &str) -> HttpError {
+    HttpError::new(Code::Unsupported, format!("{cause}; raw=1 returns its bytes"))
+        .with_status(StatusCode::UNPROCESSABLE_ENTITY)
 }
 
 pub(super) async fn command(
@@ -78,7 +96,10 @@ pub(super) async fn command(
     };
     command.body = receive(&site.memory.requests, headers, body).await?;
     if command.parameters.get("op").is_some_and(|op| op == "put") {
-        command.body.payload.get_or_insert_default();
+        let value = command.body.payload.get_or_insert_default();
+        if let Ok(key) = objects.pattern.parse() {
+            topics::check_put(&objects.captured, &key, value)?;
+        }
     }
     let sample = write::send(&site.client, command, &conditions, current_tag(site, objects)).await?;
     let (numbers, payload) = (numbers(&sample)?, sample.payload.unwrap_or_default());

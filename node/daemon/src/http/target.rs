@@ -42,6 +42,8 @@ pub(super) struct Objects {
     pub(super) pattern: String,
     /// The captured keys of the collection. If they are narrowed, `pattern` may match others too.
     pub(super) captured: CapturedNames,
+    /// The number of further types and versions of a ROS topic, which `pattern` omits.
+    pub(super) other_keys: usize,
 }
 
 impl Target {
@@ -90,6 +92,7 @@ impl Target {
             partition,
             pattern,
             captured: CapturedNames::default(),
+            other_keys: 0,
         })))
     }
 
@@ -100,14 +103,18 @@ impl Target {
         parameters: &mut Parameters,
     ) -> Result<Option<Target>> {
         let Ok(name) = chunks(uri.path().split('/').skip(1)) else { return Ok(None) };
+        let is_key = map
+            .collections
+            .values()
+            .any(|it| CapturedNames::new(&it.record.capture).matching(&name).is_some());
         let of_kind = |is_series: bool| {
-            let is_match =
-                |names: CapturedNames| names.is_series() == is_series && names.matching(&name).is_some();
-            Vec::from_iter(
-                map.collections.iter().filter(|(_, it)| is_match(CapturedNames::new(&it.record.capture))),
-            )
+            Vec::from_iter(map.collections.iter().filter(|(collection, it)| {
+                let names = CapturedNames::new(&it.record.capture);
+                let found = if is_key { names.matching(&name) } else { topic(&names, collection, &name) };
+                names.is_series() == is_series && found.is_some()
+            }))
         };
-        let is_past = [TIME, "step", "last"].into_iter().any(|name| parameters.contains_key(name));
+        let is_past = asks_for_past(parameters);
         let mut capturing = Some(of_kind(is_past))
             .filter(|found| !found.is_empty())
             .unwrap_or_else(|| of_kind(!is_past))
@@ -122,10 +129,22 @@ impl Target {
             partition: None,
             pattern: "**".to_owned(),
             captured: CapturedNames::default(),
+            other_keys: 0,
         };
         parameters.insert(CAPTURED.to_owned(), name);
         Ok(Some(Target::Objects(objects)))
     }
+}
+
+pub(super) fn asks_for_past(parameters: &Parameters) -> bool {
+    [TIME, "step", "last"].into_iter().any(|name| parameters.contains_key(name))
+}
+
+/// Narrows captured keys to a ROS topic, which may follow its collection as on the command line.
+fn topic(names: &CapturedNames, collection: &CollectionName, name: &str) -> Option<CapturedNames> {
+    name.strip_prefix(&format!("{collection}/"))
+        .and_then(|name| names.topic(name))
+        .or_else(|| names.topic(name))
 }
 
 fn decode(segment: &str) -> Result<String> {
@@ -161,9 +180,19 @@ impl Objects {
         if self.pattern != "**" {
             return Err(invalid("with the parameter captured, the path must end in **"));
         }
-        self.captured =
-            self.captured.matching(&name).ok_or_else(|| invalid("the collection captures no such key"))?;
+        let named = self.captured.matching(&name).or_else(|| topic(&self.captured, &self.collection, &name));
+        self.captured = named.ok_or_else(|| invalid("the collection captures no such key"))?;
         self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;
+        Ok(())
+    }
+
+    /// Takes the parameter `raw`, with which a read returns ROS messages as they are stored.
+    pub(super) fn select_raw(&mut self, parameters: &mut Parameters) -> Result<()> {
+        match parameters.remove("raw").as_deref() {
+            Some("1") => self.captured.remove_types(),
+            None | Some("0") => {}
+            Some(_) => return Err(HttpError::new(Code::InvalidParameter, "raw must be 1 or 0")),
+        }
         Ok(())
     }
 
@@ -177,8 +206,9 @@ impl Objects {
             }
         }
         let Some(time) = parameters.remove(TIME) else {
-            let is_own_name =
-                self.captured.is_series() && self.captured.is_narrowed() && !self.has_wildcard();
+            let is_own_name = self.captured.is_series()
+                && self.captured.is_narrowed()
+                && !self.pattern.contains(['*', '/']);
             if is_own_name && parameters.contains_key("end") {
                 // Only a list with wildcards includes an object without a value.
                 self.pattern.push_str("$*");

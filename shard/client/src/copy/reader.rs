@@ -5,6 +5,7 @@
 
 use std::time::Instant;
 
+use odgm_shard_protocol::model::NameRange;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::cursor;
 use odgm_shard_protocol::protocol::tally::Tally;
@@ -55,6 +56,13 @@ impl Reader {
         };
         let (pages, pace) = (Pages::new(client.clone(), selected), Pace::up_to(MAX_KEYS));
         Reader { pages, partition, options, pace, view: None, viewed: None, cursor: None, is_finished: false }
+    }
+
+    /// Keeps only the ids in a range or, if the pattern names one object, those of its entries.
+    #[must_use]
+    pub fn within(mut self, range: NameRange) -> Self {
+        self.pages.range = range;
+        self
     }
 
     /// Returns the next page, or `None` at the end. The first page may be empty. An object may span pages.

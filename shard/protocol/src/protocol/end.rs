@@ -52,6 +52,9 @@ pub struct End {
     /// The indexed value of each key, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub indexed: Option<Vec<Indexed>>,
+    /// The number of ROS messages that a filter or an aggregate skipped, because they do not match their type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undecodable: Option<u64>,
 }
 
 /// Distinguishes `null` from a missing field.
@@ -105,6 +108,7 @@ impl End {
             view: None,
             tally: None,
             indexed: None,
+            undecodable: None,
         }
     }
 

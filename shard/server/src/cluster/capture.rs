@@ -11,6 +11,7 @@ pub use self::mapping::Capture;
 pub use self::names::CapturedNames;
 pub use self::spec::CaptureSpec;
 use super::error::SpecError;
+use crate::ros::TopicKey;
 
 /// Maximum number of captures of a collection.
 pub const MAX_CAPTURES: usize = 16;
@@ -45,6 +46,7 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
         let is_first = !resolved.iter().chain(before).chain(wanted).any(CaptureSpec::strips_prefix);
         let strip_prefix = spec.strip_prefix.or(inherited).or(Some(is_first));
         let spec = CaptureSpec { strip_prefix, ..spec.clone() };
+        check_ros_type(&spec)?;
         let layout = |spec: &CaptureSpec| (spec.object_chunks, spec.strip_prefix);
         check_disjoint(&spec, &resolved, "this collection")?;
         if before.iter().filter(same_prefix).any(|other| layout(other) != layout(&spec)) {
@@ -70,6 +72,34 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
         resolved.push(spec);
     }
     Ok(resolved)
+}
+
+fn check_ros_type(spec: &CaptureSpec) -> Result<(), SpecError> {
+    let Some(ros_type) = &spec.ros_type else { return Ok(()) };
+    let Some(TopicKey { domain, topic, .. }) = TopicKey::of_any_type(&spec.keys) else {
+        return Err(spec.invalid("has ros_type, which requires keys of the form DOMAIN_ID/TOPIC/*/*"));
+    };
+    let suffix =
+        ros_type.key_suffix().map_err(|error| spec.invalid(format!("has an invalid ros_type: {error}")))?;
+    let key = format!("{domain}{}/{suffix}", topic.replace(['*', '$'], "a"));
+    match Capture::new(spec).and_then(|capture| capture.stored_key(&key)) {
+        Some(_) => Ok(()),
+        None => Err(spec.invalid("has a topic and a type whose names are too long for an object id")),
+    }
+}
+
+/// Checks that a collection with ROS types has no index. The state machine decodes no message, so a filter that used
+/// an index would miss them.
+///
+/// # Errors
+/// Names the capture.
+pub fn check_indexes(specs: &[CaptureSpec], indexes: usize) -> Result<(), SpecError> {
+    match specs.iter().find(|spec| spec.ros_type.is_some() && indexes > 0) {
+        Some(spec) => {
+            Err(spec.invalid("has ros_type, but indexes cannot read ROS messages; filters need no index"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Checks that a capture shares no key with those of `owner`, unless exactly one of the two is a series.

@@ -11,7 +11,7 @@ use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ReplicaId};
 
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
-use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program, RETAINED_SERIES};
+use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program, RETAINED_SERIES, ROS_TYPES};
 use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, formats, layout};
 use crate::state::{Operation, Step};
@@ -112,6 +112,7 @@ pub(super) fn create(
         formats::require(map, MARKED_LOCKS, "partition_by")?;
     }
     let capture = claim_keys(map, &name, capture)?;
+    capture::check_indexes(&capture, spec.indexes.len())?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let replicas = spec.replicas_on(map.nodes.len())?;
     let mut next = counters.record.clone();
@@ -163,6 +164,9 @@ pub(super) fn claim_keys(
     for (other, collection) in map.collections.iter().filter(|(other, _)| *other != name) {
         let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
         resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;
+    }
+    if resolved.iter().any(|spec| spec.ros_type.is_some()) {
+        formats::require(map, ROS_TYPES, "ros_type")?;
     }
     if resolved.iter().any(|spec| spec.drop_oldest) {
         formats::require(map, RETAINED_SERIES, "drop_oldest")?;
@@ -222,6 +226,7 @@ pub fn update_collection(
     }
     let spec = update.apply(&record.spec)?;
     all_read(map, &spec)?;
+    capture::check_indexes(&record.capture, spec.indexes.len())?;
     if spec.replicas != record.spec.replicas {
         let mut map = map.clone();
         map.collections.insert(name.clone(), Revised { revision: collection.revision, record });

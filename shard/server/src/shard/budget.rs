@@ -17,6 +17,7 @@ use super::quota::Quota;
 use super::retention::Retention;
 use super::serving::ServingPartitions;
 use super::traffic::{Stopwatch, Traffic};
+use crate::cluster::capture::CapturedNames;
 use crate::state::{Mode, Share};
 
 /// Maximum number of lists that a node streams concurrently, excluding slow lists.
@@ -59,6 +60,8 @@ pub struct Limits {
     pub inherited: Arc<[[u8; 16]]>,
     /// The retention of a series, once all nodes read [`RETAINED_SERIES`](crate::cluster::program::RETAINED_SERIES).
     pub series: Option<Arc<Retention>>,
+    /// The captures, if any has a ROS type with which filters decode its messages.
+    pub typed: Option<Arc<CapturedNames>>,
 }
 
 impl Limits {
@@ -89,6 +92,7 @@ impl Default for Limits {
             mode: Mode::Open,
             inherited: Arc::default(),
             series: None,
+            typed: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Lists: one consistent view of the partition, streamed in key order with bounded memory.
 
-use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::end::Indexed;
 use odgm_shard_protocol::protocol::refusal::not_found;
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor};
@@ -13,6 +13,7 @@ use super::handler::RequestHandler;
 use super::read_ahead::{self, ReadAhead};
 use super::refusal;
 use super::request::ListRead;
+use crate::ros::Mismatch;
 use crate::runtime::Runtime;
 use crate::state::series::SampleReader;
 use crate::state::{Accumulator, Evaluator, ObjectView, Record, Terms};
@@ -24,7 +25,7 @@ type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, Objec
 type RowPosition = (Option<IndexValue>, ObjectKey);
 
 /// An examined row: its position, its numbers if it matches the filter, and its reply if it has one.
-type Examined = ((RowPosition, Option<Terms>), Option<Sample>);
+type Examined = ((RowPosition, Result<Option<Terms>, Mismatch>), Option<Sample>);
 
 /// What the END record says about a page.
 #[derive(Default)]
@@ -33,6 +34,7 @@ struct Summary {
     /// The position after which the next page starts, if there is one.
     next: Option<RowPosition>,
     totals: Accumulator,
+    undecodable: u64,
     indexed: Vec<Indexed>,
 }
 
@@ -81,6 +83,7 @@ impl<R: Runtime> RequestHandler<R> {
         end.min = list.aggregates.min.is_some().then_some(min);
         end.max = list.aggregates.max.is_some().then_some(max);
         end.indexed = list.indexed.then_some(page.indexed);
+        end.undecodable = Some(page.undecodable).filter(|count| *count > 0);
         end
     }
 
@@ -96,6 +99,8 @@ impl<R: Runtime> RequestHandler<R> {
         let timeout = deadline.saturating_duration_since(R::Instant::now());
         let is_over = move || self.stop.is_cancelled() || R::Instant::now() > deadline;
         let check = move || if is_over() { Err(crate::Error::Timeout(timeout)) } else { Ok(()) };
+        let typed = self.limits.borrow().typed.clone();
+        let decoder = |key: &ObjectKey| typed.as_ref()?.decoder(key);
         let rows: Rows<'_> = match &list.find {
             None if list.selection.is_of_samples() => {
                 let reader = SampleReader {
@@ -110,7 +115,8 @@ impl<R: Runtime> RequestHandler<R> {
                     }
                     None => 0..u64::MAX,
                 };
-                let rows = reader.read(times).map_err(refusal::of)?;
+                let of_object = list.selection.object().and_then(|id| decoder(&id.parse().ok()?));
+                let rows = reader.read_decoding(times, of_object).map_err(refusal::of)?;
                 Box::new(rows.map(|row| row.map(|it| (None, it.key, Record { time: it.time, ..it.record }))))
             }
             None => {
@@ -124,10 +130,17 @@ impl<R: Runtime> RequestHandler<R> {
             }
         };
         let evaluator = Evaluator::new(&list.filter, &list.aggregates);
+        let pointers = list.pointers_into_stored();
         let rows = rows.map(|row| {
             let (value, key, record) = row?;
-            let terms = evaluator.evaluate(&record.value);
-            let is_sent = terms.is_some() && !list.count_only;
+            let reads_fields = !pointers.is_empty() && record.value.encoding != Value::NONE_ENCODING;
+            let terms = match reads_fields.then(|| decoder(&key)).flatten() {
+                Some(decoder) => {
+                    decoder.fields(&record.value.payload, &pointers).map(|it| evaluator.evaluate(&it))
+                }
+                None => Ok(evaluator.evaluate(&record.value)),
+            };
+            let is_sent = matches!(terms, Ok(Some(_))) && !list.count_only;
             let sample = is_sent.then(|| self.record_reply(plane, &key, record, list.keys_only));
             Ok((((value, key), terms), sample))
         });
@@ -155,6 +168,7 @@ impl<R: Runtime> RequestHandler<R> {
         let (mut page, mut last) = (Summary::default(), None);
         for row in rows {
             let ((position, terms), sample) = row.map_err(refusal::of)?;
+            let (is_undecodable, terms) = (terms.is_err(), terms.unwrap_or_default());
             let now = R::Instant::now();
             // After a full page, the search for another match decides whether the END record has a cursor.
             let is_full =
@@ -178,6 +192,7 @@ impl<R: Runtime> RequestHandler<R> {
                 page.totals.add(terms);
                 page.indexed.extend(position.0.as_ref().filter(|_| list.indexed).cloned().map(Indexed));
             }
+            page.undecodable += u64::from(is_undecodable);
             last = Some(position);
         }
         Ok(Some(page))

@@ -89,6 +89,15 @@ impl ListRead {
     pub(super) fn evaluates(&self) -> bool {
         !self.filter.is_empty() || !self.aggregates.is_empty() || self.selection.thinning().is_some()
     }
+
+    /// Returns the pointers of the filter and the aggregates, unless they apply to the summaries of intervals.
+    pub(super) fn pointers_into_stored(&self) -> Vec<&str> {
+        if self.selection.thinning().is_some_and(|thinning| thinning.of.is_some()) {
+            return Vec::new();
+        }
+        let conditions = self.filter.conditions().iter().map(|condition| condition.pointer());
+        conditions.chain(self.aggregates.parameters().map(|(_, it)| it)).map(|it| it.as_str()).collect()
+    }
 }
 
 /// Classifies a parsed read.

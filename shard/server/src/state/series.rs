@@ -14,6 +14,7 @@ use super::layout::{self, Row};
 use super::view::ObjectView;
 use crate::Result;
 use crate::ntp::ntp64_ms;
+use crate::ros::Decoder;
 
 /// Maximum number of samples to read through instead of seeking twice.
 const JUMP_SAMPLES: usize = 64;
@@ -45,6 +46,9 @@ struct Summary {
     min: Option<Number>,
     max: Option<Number>,
     mean: Option<f64>,
+    /// The number of ROS messages that do not match their type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    undecodable: Option<u64>,
 }
 
 /// Selects all entries of an object.
@@ -75,8 +79,17 @@ impl<'a> SampleReader<'a> {
 
     /// Returns the results in a range, oldest first, and thinned out if the selection asks for that.
     pub(crate) fn read(self, times: Range<u64>) -> Result<Samples<'a>> {
+        self.read_decoding(times, None)
+    }
+
+    /// Like [`SampleReader::read`]. With a decoder, a summary reads the fields of ROS messages.
+    pub(crate) fn read_decoding(
+        self,
+        times: Range<u64>,
+        decoder: Option<Decoder<'a>>,
+    ) -> Result<Samples<'a>> {
         match self.selection.thinning() {
-            Some(thinning) => self.thin(times, thinning),
+            Some(thinning) => self.thin(times, thinning, decoder),
             None => self.scan(times, Direction::Forward),
         }
     }
@@ -140,7 +153,12 @@ impl<'a> SampleReader<'a> {
         Ok(Box::new(rows.filter_map(move |row| sample(row).transpose())))
     }
 
-    fn thin(self, times: Range<u64>, thinning: &'a Thinning) -> Result<Samples<'a>> {
+    fn thin(
+        self,
+        times: Range<u64>,
+        thinning: &'a Thinning,
+        decoder: Option<Decoder<'a>>,
+    ) -> Result<Samples<'a>> {
         let (filter, aggregates) =
             (Filter::default(), Aggregates { sum: thinning.of.clone(), ..Aggregates::default() });
         let stop = times.end;
@@ -150,6 +168,7 @@ impl<'a> SampleReader<'a> {
             let interval = thinning.interval(last.time);
             let evaluator = thinning.of.as_ref().map(|_| Evaluator::new(&filter, &aggregates));
             let (mut count, mut totals) = (0, Accumulator::default());
+            let mut undecodable = None;
             for read in 1_usize.. {
                 if read == JUMP_SAMPLES && evaluator.is_none() {
                     samples = self.scan(interval.end..stop, Direction::Forward)?.peekable();
@@ -158,8 +177,15 @@ impl<'a> SampleReader<'a> {
                         .next()
                         .transpose();
                 }
-                let number =
-                    evaluator.as_ref().and_then(|evaluator| evaluator.evaluate(&last.record.value)?[0]);
+                let number_in = |value: &Value| evaluator.as_ref()?.evaluate(value)?[0];
+                let number = match decoder.as_ref().zip(thinning.of.as_ref()) {
+                    None => number_in(&last.record.value),
+                    Some((decoder, of)) => {
+                        let fields = decoder.fields(&last.record.value.payload, &[of.as_str()]);
+                        let fields = fields.inspect_err(|_| *undecodable.get_or_insert(0) += 1);
+                        fields.ok().and_then(|fields| number_in(&fields))
+                    }
+                };
                 count += u64::from(number.is_some());
                 totals.add([number; 3]);
                 match samples.next_if(|row| !row.as_ref().is_ok_and(|next| next.time >= interval.end)) {
@@ -170,7 +196,7 @@ impl<'a> SampleReader<'a> {
             if evaluator.is_some() {
                 let [sum, min, max] = totals.result();
                 let mean = sum.filter(|_| count > 0).map(|sum| sum.as_f64() / count as f64);
-                let payload = serde_json::to_vec(&Summary { count, min, max, mean })
+                let payload = serde_json::to_vec(&Summary { count, min, max, mean, undecodable })
                     .expect("numbers are valid JSON")
                     .into();
                 last.record.value =

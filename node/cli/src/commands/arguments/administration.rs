@@ -7,11 +7,13 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::collection::{IndexRecord, MAX_PARTITIONS};
 
 use super::keys::{ShardArgument, collection};
+use super::ros::RosTopics;
 
 /// `odgm collection`.
 #[derive(Debug, Subcommand)]
 pub enum Collection {
     /// Create a collection.
+    #[command(group = clap::ArgGroup::new("captures").args(["capture", "ros_topic"]).multiple(true))]
     Create {
         /// The name of the collection.
         #[arg(value_parser = collection)]
@@ -37,8 +39,11 @@ pub enum Collection {
         /// Store the puts and deletes on these existing zenoh keys, such as 'fleet/**'. May be repeated.
         #[arg(long, value_name = "KEYS")]
         capture: Vec<String>,
+        /// The ROS topics.
+        #[command(flatten)]
+        ros: Box<RosTopics>,
         /// Keep every captured sample for this long, such as 30d.
-        #[arg(long, value_name = "DURATION", requires = "capture", conflicts_with_all = ["file", "index"])]
+        #[arg(long, value_name = "DURATION", requires = "captures", conflicts_with_all = ["file", "index"])]
         series: Option<odgm_shard_protocol::quantity::Period>,
         /// Limit the series to this size, such as 2GiB, and drop its oldest samples beyond it.
         #[arg(long, value_name = "SIZE", requires = "series", conflicts_with_all = ["file", "index"])]
@@ -56,8 +61,11 @@ pub enum Collection {
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the changes, in JSON or YAML; - reads stdin.
-        #[arg(long)]
-        file: PathBuf,
+        #[arg(long, required_unless_present = "ros_topic")]
+        file: Option<PathBuf>,
+        /// The ROS topics to add, or whose types to replace.
+        #[command(flatten)]
+        ros: Box<RosTopics>,
         /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,

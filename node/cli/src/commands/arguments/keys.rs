@@ -12,6 +12,8 @@ pub struct KeyArgument {
     pub key: ObjectKey,
     /// The text after the collection. If it has more parts than `key`, it must be the name of a captured key.
     pub path: String,
+    /// The captures of the collection, once it is known; only those of a ROS topic if the argument names one.
+    pub names: Box<CapturedNames>,
 }
 
 impl std::str::FromStr for KeyArgument {
@@ -27,9 +29,10 @@ impl std::str::FromStr for KeyArgument {
         }
         let refused = |error: odgm_shard_protocol::object::id::NameError| error.to_string();
         Ok(KeyArgument {
-            collection: CollectionName::parse(collection).map_err(refused)?,
+            collection: first_part(collection)?,
             key: key.parse().map_err(refused)?,
             path,
+            names: Box::default(),
         })
     }
 }
@@ -49,6 +52,8 @@ pub struct PatternArgument {
     pub pattern: Option<String>,
     /// The captured keys whose own names match the pattern, once the collection is known.
     pub captured: Option<CapturedNames>,
+    /// The captures of the collection, once it is known; only those of a ROS topic if the argument names one.
+    pub names: Box<CapturedNames>,
 }
 
 impl std::str::FromStr for PatternArgument {
@@ -59,14 +64,19 @@ impl std::str::FromStr for PatternArgument {
             Some((name, pattern)) => (name, Some(pattern)),
             None => (text, None),
         };
-        let collection = CollectionName::parse(name).map_err(|error| error.to_string())?;
+        let collection = first_part(name)?;
         if let Some(pattern) = pattern
             && pattern.split('/').any(|chunk| chunk.is_empty() || chunk.starts_with('@'))
         {
             return Err("the parts of a pattern must not be empty or begin with @".into());
         }
 
-        Ok(PatternArgument { collection, pattern: pattern.map(str::to_owned), captured: None })
+        Ok(PatternArgument {
+            collection,
+            pattern: pattern.map(str::to_owned),
+            captured: None,
+            names: Box::default(),
+        })
     }
 }
 
@@ -109,6 +119,12 @@ impl std::str::FromStr for ShardArgument {
         let partition = partition.parse().map_err(|_| refused())?;
         Ok(ShardArgument { collection: self::collection(collection)?, partition })
     }
+}
+
+fn first_part(text: &str) -> Result<CollectionName, String> {
+    let hint =
+        if text.is_empty() { "; put the collection before a ROS topic, as in latched/map" } else { "" };
+    collection(text).map_err(|error| error + hint)
 }
 
 /// Parses the name of a collection.

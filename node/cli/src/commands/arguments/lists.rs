@@ -27,10 +27,13 @@ pub struct List {
     /// Also print the values.
     #[arg(long)]
     pub values: bool,
+    /// Print ROS messages as they are stored, instead of their fields.
+    #[arg(long)]
+    pub raw: bool,
     /// Print only the number of matches.
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     pub count: bool,
-    /// List only keys whose JSON value meets conditions such as '/battery < 20 and /status = idle' (= != < <= > >=). Repeatable.
+    /// List only keys whose JSON value or ROS message meets conditions such as '/battery < 20 and /status = idle' (= != < <= > >=). Repeatable.
     #[arg(long = "where", value_name = "CONDITION", value_parser = Filter::from_text)]
     pub conditions: Vec<Filter>,
     /// Print only the sum of the numbers at this JSON pointer, such as /load.
@@ -59,6 +62,13 @@ pub struct List {
     pub cons: Option<Consistency>,
 }
 
+impl List {
+    /// Returns whether only totals are printed.
+    pub fn is_total(&self) -> bool {
+        self.count || self.sum.is_some() || self.min.is_some() || self.max.is_some()
+    }
+}
+
 /// `odgm watch`.
 #[derive(Debug, Args)]
 pub struct WatchArguments {
@@ -76,6 +86,9 @@ pub struct WatchArguments {
     /// Exit after this many changes.
     #[arg(long)]
     pub count: Option<u64>,
+    /// Print ROS messages as they are stored, instead of their fields.
+    #[arg(long)]
+    pub raw: bool,
 }
 
 /// `odgm history`.
@@ -98,13 +111,16 @@ pub struct History {
     /// Print the count, minimum, maximum and mean of the number at this JSON pointer instead; '' is the whole value.
     #[arg(long, value_name = "POINTER", requires = "step")]
     pub of: Option<String>,
+    /// Print ROS messages as they are stored, instead of their fields.
+    #[arg(long)]
+    pub raw: bool,
 }
 
 fn step(text: &str) -> Result<Duration, &'static str> {
     parameters::duration(text).ok_or("expected a duration above 0 such as 30s or 5m")
 }
 
-fn time(text: &str) -> Result<SystemTime, &'static str> {
+pub(super) fn time(text: &str) -> Result<SystemTime, &'static str> {
     let ago = parameters::duration(text).and_then(|ago| {
         Some(SystemTime::UNIX_EPOCH + SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(ago))
     });

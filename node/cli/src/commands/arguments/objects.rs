@@ -26,7 +26,7 @@ pub struct Get {
     /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
-    /// Print only the bytes, without a trailing newline.
+    /// Print only the stored bytes, without a trailing newline. A ROS message is not decoded.
     #[arg(long)]
     pub raw: bool,
 }

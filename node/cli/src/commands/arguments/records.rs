@@ -1,11 +1,13 @@
 //! `odgm import|export`.
 
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use clap::{ArgGroup, Args, ValueEnum};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::keys::collection;
+use super::lists::time;
 
 /// The format of a file of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -15,6 +17,18 @@ pub enum RecordFormat {
     Jsonl,
     /// A table with a header.
     Csv,
+}
+
+/// The format of an export.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ExportFormat {
+    /// One JSON object per line.
+    #[value(alias = "json", alias = "ndjson")]
+    Jsonl,
+    /// A table with a header.
+    Csv,
+    /// A recording of ROS messages or JSON, for Foxglove and rosbag2.
+    Mcap,
 }
 
 /// The character set of a file that is not Unicode.
@@ -100,6 +114,15 @@ pub struct Export {
     #[arg(value_parser = collection)]
     pub collection: CollectionName,
     /// The format.
-    #[arg(long, value_enum, default_value_t = RecordFormat::Jsonl)]
-    pub format: RecordFormat,
+    #[arg(long, value_enum, default_value_t = ExportFormat::Jsonl)]
+    pub format: ExportFormat,
+    /// MCAP: start this long ago (1d), or at a time in UTC (2026-12-01T08:00:00Z).
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub since: Option<SystemTime>,
+    /// MCAP: end before this time, which is given like --since.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub until: Option<SystemTime>,
+    /// MCAP: write JSON and other text as std_msgs/msg/String, because rosbag2 reads only ROS messages.
+    #[arg(long)]
+    pub json_as_string: bool,
 }

@@ -218,6 +218,10 @@ struct Described {
     _created_revision: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
+    #[serde(rename = "captured_key")]
+    _captured_key: Option<IgnoredAny>,
+    #[serde(rename = "ros_topic")]
+    _ros_topic: Option<IgnoredAny>,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {

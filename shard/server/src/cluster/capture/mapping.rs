@@ -10,6 +10,7 @@
 //! | `fleet/a`, without `strip_prefix` | none | `fleet%2F%2Fa` | |
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::model::series;
@@ -17,6 +18,7 @@ use odgm_shard_protocol::object::{EntryName, ObjectId, ObjectKey, Partitioner};
 use odgm_transport::{KeyExpr, canonize, intersects, keyexpr};
 
 use super::spec::CaptureSpec;
+use crate::ros::{Decoder, RosType};
 use crate::state::Selection;
 
 /// Ends the id of a key that longer keys would otherwise be entries of. An object's entries are deleted and
@@ -40,6 +42,7 @@ pub struct Capture {
     pub partitioner: Partitioner,
     /// How long a series keeps each sample.
     pub series: Option<Duration>,
+    pub(super) ros_type: Option<Arc<RosType>>,
     /// The keys of the overlapping captures of the other kind, which answer some of the gets.
     shared: Vec<KeyExpr<'static>>,
 }
@@ -57,6 +60,7 @@ impl Capture {
             every: spec.every.map(|every| every.duration()),
             partitioner: Partitioner::default(),
             series: spec.series.map(|series| series.duration()),
+            ros_type: spec.ros_type.clone(),
             shared: Vec::new(),
         })
     }
@@ -112,6 +116,11 @@ impl Capture {
         // Commands can write names that no key maps to, such as another spelling of an escape.
         let is_captured = self.stored_key(&key).as_ref() == Some(stored) && intersects(&self.keys, &key);
         is_captured.then_some(key)
+    }
+
+    /// Returns the decoder of a stored key, if it belongs to this capture and has a ROS type.
+    pub fn decoder(&self, stored: &ObjectKey) -> Option<Decoder<'_>> {
+        Some(self.ros_type.as_ref()?.decoder(&self.original_key(stored)?))
     }
 
     /// Returns a selection that includes all stored keys that match `keys`, and possibly others.

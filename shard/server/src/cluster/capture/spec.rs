@@ -1,6 +1,7 @@
 //! One capture, as written in the description of a collection.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::quantity::Period;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::error::SpecError;
 use crate::cluster::tombstones::MAX_AGE;
+use crate::ros::RosType;
 
 const MAX_KEYS_BYTES: usize = 255;
 const MAX_OBJECT_CHUNKS: u32 = 32;
@@ -42,6 +44,10 @@ pub struct CaptureSpec {
     /// Whether a series at `limits.bytes` drops its oldest samples instead of refusing new ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drop_oldest: bool,
+    /// The type with which reads decode the messages of a ROS 2 topic: its `name`, its `definition`, and optionally
+    /// its `hash`. `odgm collection create --ros-type` fills it in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ros_type: Option<Arc<RosType>>,
 }
 
 impl CaptureSpec {
@@ -55,6 +61,7 @@ impl CaptureSpec {
             strip_prefix: None,
             series: None,
             drop_oldest: false,
+            ros_type: None,
         }
     }
 

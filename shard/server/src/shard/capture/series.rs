@@ -31,7 +31,7 @@ pub(super) fn read(
             .thinned(wanted.thinning.clone());
         let reader = SampleReader { view, selection: &selection, after: None, check };
         let range = wanted.newest.map_or(Ok(0..u64::MAX), |count| reader.newest(count, wanted.now))?;
-        for sample in reader.read(range)? {
+        for sample in reader.read_decoding(range, wanted.capture.decoder(&stored))? {
             if !send(key.clone(), sample?) {
                 return Ok(());
             }
