@@ -45,7 +45,7 @@ pub(super) fn read(
             Some(count) if answering.is_empty() => reader.newest(count, wanted.now)?,
             Some(count) => start_of_others(reader, &answering, count)?..u64::MAX,
         };
-        for sample in reader.read(range)? {
+        for sample in reader.read_decoding(range, wanted.capture.decoder(&stored))? {
             let sample = sample?;
             if !answering.has(&sample.record.value) && !send(key.clone(), sample) {
                 return Ok(());
