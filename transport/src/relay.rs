@@ -4,15 +4,21 @@
 //! zenoh's own links have three faults: a TLS stream is read and written by two threads at once (zenoh issue 2557), the
 //! QUIC listener completes one handshake at a time (issue 2719), and with one QUIC stream for each priority a message can
 //! overtake the declaration of its key. The relay also sees the address and the login of a client, and keeps its ports
-//! while the session behind them is replaced.
+//! while the session behind them is replaced. zenoh requires a login from all clients or from none, so the relay logs in
+//! for those that are [admitted](Admission) without one.
 //!
 //! ```text
 //! client ── tls/, quic/, tcp/ ──> Gateway ── Unix socket ──> zenoh
+//! router <─ tls/, quic/, tcp/ ─── Gateway ── Unix socket ──> zenoh
 //! zenoh  ── Unix socket ──> Tunnel ── tls/, quic/ ──> node
 //! ```
 
+mod account;
+mod backend;
 mod certificate;
+mod connect;
 mod copy;
+mod datagrams;
 mod failures;
 mod gateway;
 mod handshake;
@@ -22,6 +28,7 @@ mod pending;
 mod refusal;
 mod route;
 mod settings;
+mod splice;
 mod stream;
 mod tls;
 mod tunnel;
@@ -30,9 +37,11 @@ use std::sync::OnceLock;
 
 use tokio::runtime::{Builder, Runtime};
 
+pub(crate) use self::backend::Backend;
+pub use self::backend::{Admission, Aliases};
 pub use self::certificate::ServerTls;
 pub use self::failures::{FailureCounts, Failures};
-pub use self::gateway::{Aliases, Gateway};
+pub use self::gateway::{EndpointGuard, Gateway, Remote};
 pub(crate) use self::local::{LocalSocket, SocketDirectory};
 pub(crate) use self::route::{Route, single_stream};
 pub(crate) use self::tunnel::Tunnels;

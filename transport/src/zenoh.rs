@@ -33,7 +33,7 @@ use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
-use self::workarounds::follower::Follower;
+use self::workarounds::follower::{Follower, sibling};
 pub use self::workarounds::key_expr::{canonize, intersects};
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
@@ -43,7 +43,7 @@ use self::workarounds::{dialing, presence};
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
-use crate::relay::{Aliases, Gateway, LocalSocket, Tunnels};
+use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Tunnels};
 use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler, Session,
@@ -120,9 +120,25 @@ impl ZenohSession {
 
     /// Makes a gateway forward its new connections to this session.
     pub fn attach(&self, gateway: &Gateway, aliases: Aliases) {
-        if let Some(socket) = &self.socket {
-            gateway.forward_to(socket.clone(), aliases);
-        }
+        self.attach_with(gateway, Admission { certificates: aliases, ..Admission::default() });
+    }
+
+    /// Like [`ZenohSession::attach`], for a gateway that has further endpoints.
+    pub fn attach_with(&self, gateway: &Gateway, admission: Admission) {
+        let Some(socket) = self.socket.clone() else { return };
+        let lease_ms = *self.runtime.config().lock().transport().link().tx().lease();
+        let own = u128::from_le_bytes(self.session.zid().to_le_bytes());
+        let [links, nodes] = [&self.links; 2].map(Arc::clone);
+        gateway.forward_to(Backend {
+            socket,
+            admission,
+            lease: std::time::Duration::from_millis(lease_ms),
+            is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
+            is_node: Box::new(move |id| {
+                let id = u128::from_le_bytes(id.to_le_bytes());
+                [id, sibling(id)].into_iter().any(|id| id == own || nodes.leader_has(id) == Some(true))
+            }),
+        });
     }
 
     /// A future is compiled in each crate that awaits it. The box keeps zenoh's large ones in this crate.

@@ -44,20 +44,26 @@ impl Failures {
         self.0.lock().unpoisoned().admit(address, what)
     }
 
-    /// Records a failed login. `user` is `None` for a client without a login.
-    pub(super) fn login(&self, address: SocketAddr, user: Option<&str>) {
-        let user: Option<String> = user.map(|user| user.chars().take(MAX_NAME_CHARS).collect());
+    /// Records a login with an unknown user or a wrong password.
+    pub(super) fn login(&self, address: SocketAddr, user: &str) {
+        let user: String = user.chars().take(MAX_NAME_CHARS).collect();
+        if let Some(suppressed) = self.count_login(address, format!("{user:?}")) {
+            // Quoted and escaped, because the name is untrusted input.
+            tracing::warn!(?user, %address, suppressed, "login failed: unknown user or wrong password");
+        }
+    }
+
+    /// Records a login that failed before the client named a user.
+    pub(super) fn refusal(&self, address: SocketAddr, cause: &'static str) {
+        if let Some(suppressed) = self.count_login(address, cause.to_owned()) {
+            tracing::warn!(%address, suppressed, "login failed: {cause}");
+        }
+    }
+
+    fn count_login(&self, address: SocketAddr, what: String) -> Option<u64> {
         let mut state = self.0.lock().unpoisoned();
         state.counts.logins += 1;
-        let Some(suppressed) = state.admit(address, format!("{user:?}")) else { return };
-        drop(state);
-        match user {
-            // Quoted and escaped, because the name is untrusted input.
-            Some(user) => {
-                tracing::warn!(?user, %address, suppressed, "login failed: unknown user or wrong password");
-            }
-            None => tracing::warn!(%address, suppressed, "login failed: the client has no user and password"),
-        }
+        state.admit(address, what)
     }
 
     pub(super) fn handshake(&self, address: SocketAddr, reason: String) {

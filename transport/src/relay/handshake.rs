@@ -1,5 +1,5 @@
 //! Forwards the four messages that open a zenoh transport, and inspects them for the user name and the result
-//! of the login.
+//! of the login, or adds a login to them.
 //!
 //! The opener sends `InitSyn` and `OpenSyn`; the acceptor replies to each, or sends `Close`. On a byte stream
 //! each message has a 16-bit little-endian length prefix and is never compressed.
@@ -7,13 +7,15 @@
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use zenoh::internal::buffers::{HasReader, HasWriter, ZBuf};
+use zenoh::internal::buffers::{HasReader, HasWriter};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
-use zenoh_protocol::common::{ZExtBody, ZExtUnknown, iext};
-use zenoh_protocol::transport::{OpenSyn, TransportBody, TransportMessage, close};
+use zenoh_protocol::transport::{InitSyn, TransportBody, TransportMessage, close};
 
-/// ID of zenoh's user/password authentication extension.
-const USER_PASSWORD: u8 = 0x2;
+use super::account::{self, Account};
+use super::route::Protocol;
+
+/// The size of the length prefix.
+const PREFIX_BYTES: u16 = 2;
 /// The first bytes of a TLS alert, which a TLS server sends to a plaintext client.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
@@ -57,7 +59,21 @@ impl Frame {
         to.flush().await
     }
 
-    fn decode(&self) -> Option<TransportBody> {
+    async fn send(body: TransportBody, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        Frame::encode(body).ok_or(io::ErrorKind::InvalidData)?.write(to).await
+    }
+
+    /// Sends a message, and returns the answer.
+    pub(super) async fn exchange(
+        body: TransportBody,
+        with: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<TransportBody> {
+        Frame::send(body, with).await?;
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the answer is not a zenoh message");
+        Frame::read(with).await?.decode().ok_or_else(invalid)
+    }
+
+    pub(super) fn decode(&self) -> Option<TransportBody> {
         let message: TransportMessage = Zenoh080::new().read(&mut self.0.get(2..)?.reader()).ok()?;
         Some(message.body)
     }
@@ -104,38 +120,49 @@ pub(super) async fn relay(
     Ok(outcome)
 }
 
+/// Relays the handshake that begins with `syn`, and logs in as `account` on behalf of the opener. No login of the
+/// opener reaches the acceptor, and the opener sees an acceptor without logins.
+pub(super) async fn log_in_for(
+    mut syn: InitSyn,
+    opener: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    acceptor: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    account: &Account,
+    protocol: Protocol,
+) -> io::Result<()> {
+    syn.ext_auth = account::offer();
+    let TransportBody::InitAck(mut ack) = Frame::exchange(TransportBody::InitSyn(syn), acceptor).await?
+    else {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    };
+    let login = account.answer(&ack);
+    ack.ext_auth = None;
+    if protocol == Protocol::Udp {
+        // The acceptor reads a stream, on which the prefix counts towards the size of a batch.
+        ack.batch_size = ack.batch_size.saturating_sub(PREFIX_BYTES);
+    }
+    let TransportBody::OpenSyn(mut open) = Frame::exchange(TransportBody::InitAck(ack), opener).await? else {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    };
+    open.ext_auth = login;
+    let mut answer = Frame::exchange(TransportBody::OpenSyn(open), acceptor).await?;
+    if let TransportBody::OpenAck(ack) = &mut answer {
+        ack.ext_auth = None;
+    }
+    Frame::send(answer, opener).await
+}
+
 /// zenoh closes with this reason when an extension fails, and with others for limits and for malformed messages.
-fn is_rejection(body: &TransportBody) -> bool {
+pub(super) fn is_rejection(body: &TransportBody) -> bool {
     matches!(body, TransportBody::Close(closed) if closed.reason == close::reason::GENERIC)
 }
 
 /// Returns the frame with the suffix appended to its user name, and the original name.
 fn with_suffix(frame: Frame, suffix: Option<&str>) -> (Frame, Option<String>) {
     let Some(TransportBody::OpenSyn(mut open)) = frame.decode() else { return (frame, None) };
-    let Some((user, proof)) = login(&open) else { return (frame, None) };
+    let Some((user, proof)) = account::decode(&open) else { return (frame, None) };
     let renamed = suffix.and_then(|suffix| {
-        let (codec, mut login, mut extensions) = (Zenoh080::new(), Vec::new(), Vec::new());
-        codec.write(&mut login.writer(), &[&user, suffix.as_bytes()].concat()[..]).ok()?;
-        codec.write(&mut login.writer(), &proof[..]).ok()?;
-        let extension = ZExtUnknown::new(USER_PASSWORD, false, ZExtBody::ZBuf(login.into()));
-        codec.write(&mut extensions.writer(), &[extension][..]).ok()?;
-        open.ext_auth.as_mut()?.value = ZBuf::from(extensions);
+        open.ext_auth = Some(account::encode(&[&user, suffix.as_bytes()].concat(), &proof)?);
         Frame::encode(TransportBody::OpenSyn(open))
     });
     (renamed.unwrap_or(frame), Some(String::from_utf8_lossy(&user).into_owned()))
-}
-
-/// Returns the user name and the password proof.
-fn login(open: &OpenSyn) -> Option<(Vec<u8>, Vec<u8>)> {
-    let codec = Zenoh080::new();
-    let extensions: Vec<ZExtUnknown> = codec.read(&mut open.ext_auth.as_ref()?.value.reader()).ok()?;
-    let login = extensions.iter().find(|extension| iext::mid(extension.id) == USER_PASSWORD)?;
-    let ZExtBody::ZBuf(body) = &login.body else { return None };
-    let mut reader = body.reader();
-    // Reading a field as `ZBuf` bounds it by the message size, whatever length it claims.
-    let mut field = || {
-        let field: ZBuf = codec.read(&mut reader).ok()?;
-        Some(field.zslices().flat_map(|slice| slice.iter().copied()).collect())
-    };
-    Some((field()?, field()?))
 }

@@ -58,7 +58,8 @@ impl Pending {
         self.slots.lock().unpoisoned().taken.values().for_each(|(_, displaced)| displaced.cancel());
     }
 
-    fn try_admit(self: &Arc<Self>) -> Result<Slot, Instant> {
+    /// Acquires a slot, or returns the time at which one can be evicted.
+    pub(super) fn try_admit(self: &Arc<Self>) -> Result<Slot, Instant> {
         let (mut slots, now) = (self.slots.lock().unpoisoned(), Instant::now());
         if slots.taken.len() >= self.limit
             && let Some(oldest) = slots.taken.first_entry()

@@ -84,7 +84,9 @@ pub(super) fn of_login(outcome: &Outcome) -> Option<String> {
     match outcome {
         Outcome::Opened | Outcome::Closed => None,
         Outcome::LoginMissing => Some("the server requires a login: a user and a password".to_owned()),
-        Outcome::LoginUnexpected => Some("the server has no access control, and accepts no login".to_owned()),
+        Outcome::LoginUnexpected => Some(
+            "the server accepts no login: it has no access control, or this port has fixed roles".to_owned(),
+        ),
         Outcome::LoginRejected { user } => {
             Some(format!("login failed: unknown user {user:?}, or wrong password"))
         }

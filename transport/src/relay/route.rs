@@ -16,6 +16,13 @@ pub(crate) enum Protocol {
     Tcp,
     Tls,
     Quic,
+    Udp,
+}
+
+impl Protocol {
+    pub(crate) fn is_encrypted(self) -> bool {
+        matches!(self, Protocol::Tls | Protocol::Quic)
+    }
 }
 
 /// An endpoint that the relay can serve or dial.
@@ -36,6 +43,7 @@ impl Route {
             "tcp" => Protocol::Tcp,
             "tls" => Protocol::Tls,
             "quic" => Protocol::Quic,
+            "udp" => Protocol::Udp,
             _ => return None,
         };
         let (host, port) = address.rsplit_once(':').filter(|_| !address.contains(['?', '#']))?;
@@ -47,12 +55,13 @@ impl Route {
     pub(crate) fn listened(options: &SessionOptions, endpoint: &str) -> Option<Route> {
         let has_access_control = !options.identities.is_empty();
         let route = Route::parse(endpoint).filter(|_| is_relayed(options))?;
-        (route.protocol != Protocol::Tcp || has_access_control).then_some(route)
+        (route.protocol.is_encrypted() || route.protocol == Protocol::Tcp && has_access_control)
+            .then_some(route)
     }
 
     /// Returns the route of a connect endpoint, if the relay dials it.
     pub(crate) fn dialed(options: &SessionOptions, endpoint: &str) -> Option<Route> {
-        Route::parse(endpoint).filter(|route| route.protocol != Protocol::Tcp && is_relayed(options))
+        Route::parse(endpoint).filter(|route| route.protocol.is_encrypted() && is_relayed(options))
     }
 }
 
@@ -63,6 +72,7 @@ impl std::fmt::Display for Route {
             Protocol::Tcp => "tcp",
             Protocol::Tls => "tls",
             Protocol::Quic => "quic",
+            Protocol::Udp => "udp",
         };
         match host.contains(':') {
             true => write!(f, "{protocol}/[{host}]:{port}"),
@@ -72,6 +82,12 @@ impl std::fmt::Display for Route {
 }
 
 impl SessionOptions {
+    /// Returns whether a gateway passes connections to this session. With access control, it can gain ports later.
+    pub(crate) fn has_gateway(&self) -> bool {
+        !self.identities.is_empty() && self.settings().get("access_control").is_some()
+            || self.listen.iter().any(|endpoint| Route::listened(self, endpoint).is_some())
+    }
+
     /// Returns the listen and connect endpoints that use zenoh's own links instead of the
     /// [relay](crate::relay).
     pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {

@@ -23,8 +23,9 @@ pub(super) fn server(options: &SessionOptions) -> Result<ServerConfig> {
         return Err(invalid(LISTEN[0], "must be set for a tls/ or quic/ listener"));
     }
     let is_mutual = flag(options, "enable_mtls") == Some(true);
-    // Before TLS 1.3 the client's certificate is sent in the clear.
-    let versions = match is_mutual || options.is_between_nodes() {
+    // Before TLS 1.3 the client's certificate is sent in the clear. Under access control it is the only identity of
+    // a microcontroller, whose library often lacks that version.
+    let versions = match is_mutual && options.identities.is_empty() || options.is_between_nodes() {
         true => &[&rustls::version::TLS13],
         false => rustls::DEFAULT_VERSIONS,
     };

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
-use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::connect::{Connected, connect};
 use super::handshake::{self, Frame, Outcome};
 use super::refusal::{self, TlsFailure};
-use super::route::{Protocol, Route, single_stream};
-use super::stream::{self, Stream};
+use super::route::{Route, single_stream};
 use super::{certificate, copy, runtime, settings, tls, wait_for};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::SessionOptions;
@@ -23,12 +21,7 @@ use crate::relay::local::{LocalSocket, SocketDirectory};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Delay before a node tries QUIC in addition to TLS. Earlier versions listen only on QUIC.
-const QUIC_DELAY: Duration = Duration::from_millis(500);
-/// Timeout after which a node resolves the name of an unresponsive peer again, because a replaced pod has a
-/// new address.
-const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Delay between a node's TLS connection attempts, and after a failed accept.
+/// Delay after a failed accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long connections may take to deliver their last bytes when the session closes.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -57,9 +50,6 @@ enum Failure {
     Refused(String),
     Unreachable(String),
 }
-
-/// A connection whose TLS handshake is done, with the expiry of the server's certificates.
-type Connected = (Stream, Option<SystemTime>);
 
 impl Tunnels {
     /// # Errors
@@ -174,58 +164,13 @@ impl Shared {
         let init = Frame::read(local).await?;
         // zenoh sends nothing more until it gets a reply, and closes its socket when its own timeout expires.
         let (mut remote, expiry) = tokio::select! {
-            connected = self.connect(route) => connected?,
+            connected = connect(&self.options, route) => connected?,
             _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
         };
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
         let handshake = handshake::relay(init, local, &mut remote, None, report);
         tokio::time::timeout(self.options.open_timeout(), handshake).await??;
         Ok((remote, expiry))
-    }
-
-    async fn connect(&self, route: &Route) -> io::Result<Connected> {
-        if route.protocol == Protocol::Tcp {
-            let buffers = settings::socket_buffers(&self.options, "tcp");
-            return Ok((Box::new(stream::connect_tcp(route, buffers).await?), None));
-        }
-        // Read the files for each connection, as zenoh does, because they may have been renewed.
-        let options = self.options.clone();
-        let config =
-            tokio::task::spawn_blocking(move || tls::client(&options)).await?.map_err(io::Error::other)?;
-        if route.protocol == Protocol::Quic {
-            return connect_quic(route, config).await;
-        }
-        if self.options.identities.is_empty() {
-            return self.connect_tls(route, config).await;
-        }
-        let by_tls = async {
-            loop {
-                match self.connect_tls(route, config.clone()).await {
-                    Err(error) if TlsFailure::of(&error).is_none() => {
-                        tokio::time::sleep(RETRY_INTERVAL).await
-                    }
-                    decided => return decided,
-                }
-            }
-        };
-        let by_quic = async {
-            tokio::time::sleep(QUIC_DELAY).await;
-            connect_quic(route, config.clone()).await
-        };
-        tokio::select! {
-            decided = by_tls => decided,
-            Ok(connected) = by_quic => Ok(connected),
-        }
-    }
-
-    async fn connect_tls(&self, route: &Route, config: rustls::ClientConfig) -> io::Result<Connected> {
-        let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
-        let connecting = stream::connect_tcp(route, settings::socket_buffers(&self.options, "tls"));
-        let limit = if self.options.identities.is_empty() { Duration::MAX } else { NODE_CONNECT_TIMEOUT };
-        let socket = tokio::time::timeout(limit, connecting).await??;
-        let secured = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
-        let expiry = secured.get_ref().1.peer_certificates().and_then(certificate::expiry);
-        Ok((Box::new(secured), expiry))
     }
 
     /// Records how a connection ended, and logs a refusal unless it repeats the last one.
@@ -246,12 +191,4 @@ impl Failure {
         let refused = TlsFailure::of(error).map(|failure| Failure::Refused(failure.for_client()));
         refused.unwrap_or_else(|| Failure::Unreachable(error.to_string()))
     }
-}
-
-async fn connect_quic(route: &Route, config: rustls::ClientConfig) -> io::Result<Connected> {
-    let connection = stream::connect_quic(route, config).await?;
-    let chain =
-        connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let streams = connection.open_bi().await.map_err(io::Error::other)?;
-    Ok((stream::quic_stream(streams), chain.and_then(|chain| certificate::expiry(&chain))))
 }

@@ -31,9 +31,8 @@ pub(super) struct Started {
 /// timeout expires or an endpoint refuses it.
 pub(super) async fn start(options: &SessionOptions, links: Arc<TransportGuard>) -> Result<Started> {
     let tunnels = Tunnels::new(options)?;
-    let (relayed, own): (Vec<_>, Vec<_>) =
-        options.listen.iter().partition(|endpoint| Route::listened(options, endpoint).is_some());
-    let directory = (!relayed.is_empty()).then(SocketDirectory::create).transpose();
+    let (own, _) = options.unrelayed_endpoints();
+    let directory = options.has_gateway().then(SocketDirectory::create).transpose();
     let directory =
         directory.map_err(|error| Error::Session(format!("failed to create a local socket: {error}")))?;
     // Bound before the start returns, even if other listeners retry in the background.

@@ -1,0 +1,214 @@
+//! One port of a gateway. It accepts connections, decides who they are, and passes them to the session.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use zenoh_protocol::transport::TransportBody;
+
+use super::Shared;
+use crate::relay::account::Account;
+use crate::relay::datagrams::DatagramListener;
+use crate::relay::handshake::{self, Frame, Outcome};
+use crate::relay::pending::Slot;
+use crate::relay::refusal::TlsFailure;
+use crate::relay::route::{Protocol, Route};
+use crate::relay::stream::{self, Stream};
+use crate::relay::{certificate, settings};
+use crate::unpoisoned::Unpoisoned;
+use crate::{Error, Result};
+
+/// Delay after a failed accept, for example at the open file limit.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection whose TLS handshake is done, with the client's certificates.
+type Accepted = (Stream, Vec<CertificateDer<'static>>);
+
+#[derive(Clone)]
+pub(super) struct Listener {
+    pub(super) shared: Arc<Shared>,
+    pub(super) protocol: Protocol,
+    /// The name under which all its clients are admitted. Without one, each client identifies itself.
+    pub(super) name: Option<String>,
+    /// Closes the port.
+    pub(super) stop: CancellationToken,
+}
+
+impl Listener {
+    /// Listens on the first usable address of a route. Call it on the relay's runtime.
+    pub(super) async fn bind(&self, route: &Route) -> Result<SocketAddr> {
+        let bound = stream::at_any_address(route, |at| std::future::ready(self.clone().bind_at(at))).await;
+        bound.map_err(|error| Error::Session(format!("failed to listen on {route}: {error}")))
+    }
+
+    pub(super) fn bind_at(self, at: SocketAddr) -> io::Result<SocketAddr> {
+        let tasks = self.shared.listeners.clone();
+        let stop = self.stop.clone();
+        let bound;
+        match self.protocol {
+            Protocol::Quic => {
+                let endpoint = quinn::Endpoint::server((*self.shared.configs()?.quic).clone(), at)?;
+                bound = endpoint.local_addr()?;
+                tasks.spawn(self.accept_quic(endpoint));
+            }
+            Protocol::Udp => {
+                let listener = DatagramListener::bind(at)?;
+                bound = listener.local_addr()?;
+                tasks.spawn(stop.run_until_cancelled_owned(self.accept_udp(listener)));
+            }
+            Protocol::Tcp | Protocol::Tls => {
+                let link = if self.protocol == Protocol::Tls { "tls" } else { "tcp" };
+                let buffers = settings::socket_buffers(&self.shared.options.read().unpoisoned(), link);
+                let listener = stream::listen_tcp(at, buffers)?;
+                bound = listener.local_addr()?;
+                tasks.spawn(stop.run_until_cancelled_owned(self.accept_tcp(listener)));
+            }
+        }
+        Ok(bound)
+    }
+
+    async fn accept_tcp(self, listener: TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((socket, address)) => {
+                    self.spawn(self.shared.pending.admit().await, address, self.clone().secure_tcp(socket));
+                }
+                Err(error) => pause_after(error).await,
+            }
+        }
+    }
+
+    async fn secure_tcp(self, socket: TcpStream) -> io::Result<Accepted> {
+        if self.protocol == Protocol::Tcp {
+            return Ok((Box::new(socket), Vec::new()));
+        }
+        let secured = TlsAcceptor::from(self.shared.configs()?.tcp).accept(socket).await?;
+        let chain = secured.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok((Box::new(secured), chain))
+    }
+
+    async fn accept_udp(self, mut listener: DatagramListener) {
+        loop {
+            match listener.accept().await {
+                // Waiting for a slot would delay the datagrams of all other clients.
+                Ok((stream, address)) => {
+                    if let Ok(slot) = self.shared.pending.try_admit() {
+                        self.spawn(slot, address, std::future::ready(Ok((stream, Vec::new()))));
+                    }
+                }
+                Err(error) => pause_after(error).await,
+            }
+        }
+    }
+
+    async fn accept_quic(self, endpoint: quinn::Endpoint) {
+        let accepting = async {
+            while let Some(incoming) = endpoint.accept().await {
+                let address = incoming.remote_address();
+                self.spawn(self.shared.pending.admit().await, address, self.clone().secure_quic(incoming));
+            }
+        };
+        self.stop.run_until_cancelled(accepting).await;
+        if self.shared.closing.is_cancelled() {
+            self.shared.closed.cancelled().await;
+        }
+        endpoint.close(0_u8.into(), &[]);
+        endpoint.wait_idle().await;
+    }
+
+    async fn secure_quic(self, incoming: quinn::Incoming) -> io::Result<Accepted> {
+        let connecting = incoming.accept_with(self.shared.configs()?.quic).map_err(io::Error::other)?;
+        let connection = connecting.await.map_err(io::Error::other)?;
+        let chain = connection.peer_identity().and_then(|chain| chain.downcast().ok());
+        let streams = connection.accept_bi().await.map_err(io::Error::other)?;
+        Ok((stream::quic_stream(streams), chain.map_or_else(Vec::new, |chain| *chain)))
+    }
+
+    /// Serves one connection in its own task.
+    fn spawn(
+        &self,
+        slot: Slot,
+        address: SocketAddr,
+        accepted: impl Future<Output = io::Result<Accepted>> + Send + 'static,
+    ) {
+        let this = self.clone();
+        let serving = async move {
+            let opening = Box::pin(async {
+                let (mut remote, chain) = accepted.await?;
+                let local = this.open(&mut remote, &chain, address).await?;
+                io::Result::Ok((remote, local, certificate::expiry(&chain)))
+            });
+            match slot.run(opening).await {
+                Some(Ok((remote, local, expiry))) => this.shared.copy(remote, local, expiry).await,
+                Some(Err(error)) => match TlsFailure::of(&error) {
+                    Some(failure) => this.shared.failures.handshake(address, failure.for_server()),
+                    None => tracing::debug!(%address, %error, "connection closed during handshake"),
+                },
+                None => tracing::debug!(%address, "handshake timed out"),
+            }
+        };
+        self.shared.connections.spawn(self.shared.closed.clone().run_until_cancelled_owned(serving));
+    }
+
+    /// Forwards the zenoh handshake to the session. A connection that sends nothing never reaches the
+    /// session.
+    async fn open(
+        &self,
+        remote: &mut Stream,
+        chain: &[CertificateDer<'_>],
+        address: SocketAddr,
+    ) -> io::Result<UnixStream> {
+        let init = Frame::read(remote).await?;
+        let backend = self.shared.backend().await?;
+        let failures = &self.shared.failures;
+        let suffix = match &self.name {
+            Some(name) => backend.admission.listeners.get(name),
+            None => {
+                certificate::common_name(chain).and_then(|name| backend.admission.certificates.get(&name))
+            }
+        };
+        let mut local = backend.connect().await?;
+        match (init.decode(), suffix) {
+            (Some(TransportBody::InitSyn(syn)), Some(suffix))
+                if self.name.is_some() || syn.ext_auth.is_none() =>
+            {
+                // The session would refuse the node itself while this connection lasts.
+                if (backend.is_node)(syn.zid) {
+                    failures.refusal(address, "the client has the zenoh id of a node");
+                    return Err(io::ErrorKind::PermissionDenied.into());
+                }
+                if syn.ext_auth.is_some() {
+                    failures.refusal(address, "a listener with fixed roles accepts no user and password");
+                }
+                handshake::log_in_for(syn, remote, &mut local, &Account::of_suffix(suffix), self.protocol)
+                    .await?;
+            }
+            _ if self.name.is_some() => return Err(io::ErrorKind::PermissionDenied.into()),
+            _ => {
+                let report = |outcome: &Outcome| match outcome {
+                    Outcome::LoginRejected { user } => failures.login(address, user),
+                    Outcome::LoginMissing if chain.is_empty() => {
+                        failures.refusal(address, "the client has no user and password");
+                    }
+                    Outcome::LoginMissing => failures.refusal(
+                        address,
+                        "the client has no user and password, and its certificate has no roles",
+                    ),
+                    _ => {}
+                };
+                handshake::relay(init, remote, &mut local, suffix.map(String::as_str), report).await?;
+            }
+        }
+        Ok(local)
+    }
+}
+
+async fn pause_after(error: io::Error) {
+    tracing::debug!(%error, "failed to accept a connection");
+    tokio::time::sleep(ACCEPT_PAUSE).await;
+}

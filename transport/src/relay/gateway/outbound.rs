@@ -1,0 +1,140 @@
+//! The connections that a gateway dials. They reach its session as if they were inbound, so its rules apply to them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use zenoh_protocol::core::ZenohIdProto;
+use zenoh_protocol::transport::InitAck;
+
+use super::Shared;
+use crate::relay::account::Account;
+use crate::relay::backend::Backend;
+use crate::relay::connect::{Connected, connect};
+use crate::relay::refusal::TlsFailure;
+use crate::relay::route::Route;
+use crate::relay::splice::{self, Side, refused};
+use crate::unpoisoned::Unpoisoned;
+
+/// Timeout for connecting, including all handshakes.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest delay between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What is expected at a dialed endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Remote {
+    /// The client port of another node. Each side is logged in at the other as a node.
+    Node,
+    /// A router without logins, which has its suffix in [`Admission::routers`](crate::relay::Admission::routers).
+    Router,
+}
+
+pub(super) struct Outbound {
+    pub(super) shared: Arc<Shared>,
+    pub(super) remote: Remote,
+    pub(super) endpoint: String,
+    pub(super) route: Route,
+}
+
+enum Attempt {
+    Opened(Connected, UnixStream),
+    /// The two sessions have a connection already. zenoh accepts only one.
+    Redundant(ZenohIdProto),
+    /// The endpoint leads to this session.
+    Own,
+    /// The session has closed, or gives the endpoint no permissions.
+    Unwanted,
+}
+
+impl Outbound {
+    /// Keeps the endpoint connected with each session of the gateway in turn.
+    pub(super) async fn run(self) {
+        let endpoint = self.endpoint.as_str();
+        let mut logged = None;
+        while let Ok(backend) = self.shared.backend().await {
+            let attempt = tokio::time::timeout(OPEN_TIMEOUT, Box::pin(self.attempt(&backend))).await;
+            match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(Attempt::Opened((remote, expiry), local)) => {
+                    tracing::info!(endpoint, remote = ?self.remote, "connected");
+                    logged = None;
+                    self.shared.copy(remote, local, expiry).await;
+                }
+                Ok(Attempt::Redundant(id)) => {
+                    while (backend.is_connected)(id) {
+                        pause().await;
+                    }
+                }
+                Ok(Attempt::Own) => return,
+                Ok(Attempt::Unwanted) => {}
+                Err(error) => {
+                    if let Some(cause) = self.cause(&error).filter(|cause| logged.as_ref() != Some(cause)) {
+                        tracing::warn!(endpoint, cause, "failed to connect");
+                        logged = Some(cause);
+                    }
+                }
+            }
+            pause().await;
+        }
+    }
+
+    async fn attempt(&self, backend: &Backend) -> io::Result<Attempt> {
+        let mut options = self.shared.options.read().unpoisoned().clone();
+        let account = match self.remote {
+            Remote::Node => options.identities.first().map(Account::of_node),
+            Remote::Router => {
+                // A router is shown the configured certificate, not that of the nodes.
+                options.identities.clear();
+                backend.admission.routers.get(&self.endpoint).map(|suffix| Account::of_suffix(suffix))
+            }
+        };
+        let own = async { splice::describe(&mut backend.connect().await?).await }.await;
+        let (Some(account), Ok(own)) = (account, own) else { return Ok(Attempt::Unwanted) };
+
+        let (mut stream, expiry) = connect(&options, &self.route).await?;
+        let login = (self.remote == Remote::Node).then_some(&account);
+        let remote = Side::begin(&mut stream, login, &own).await?;
+        if let Some(cause) = self.mismatch(backend, &own, &remote.ack) {
+            return Err(refused(cause));
+        }
+        if remote.ack.zid == own.zid {
+            return Ok(Attempt::Own);
+        }
+        if (backend.is_connected)(remote.ack.zid) {
+            return Ok(Attempt::Redundant(remote.ack.zid));
+        }
+        let mut socket = backend.connect().await?;
+        let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
+        splice::join(local, remote, backend.lease).await?;
+        Ok(Attempt::Opened((stream, expiry), socket))
+    }
+
+    /// Returns why the session that has answered is not of the expected kind.
+    fn mismatch(&self, backend: &Backend, own: &InitAck, other: &InitAck) -> Option<&'static str> {
+        match self.remote {
+            Remote::Node if other.ext_auth.is_none() => Some(
+                "the server accepts no login, so it is no node of this cluster; list a router in access.routers",
+            ),
+            Remote::Node => {
+                (other.whatami != own.whatami).then_some("all nodes must have the same zenoh.mode")
+            }
+            Remote::Router => (backend.is_node)(other.zid).then_some("the server has the id of a node"),
+        }
+    }
+
+    /// Returns the cause to log. Unreachable nodes are reported by the cluster.
+    fn cause(&self, error: &io::Error) -> Option<String> {
+        let is_logged = self.remote == Remote::Router || error.kind() == io::ErrorKind::PermissionDenied;
+        TlsFailure::of(error)
+            .map(|failure| failure.for_client())
+            .or_else(|| is_logged.then(|| error.to_string()))
+    }
+}
+
+/// The delay is random, because two sessions that dial each other at the same moment refuse each other.
+async fn pause() {
+    let jitter = Duration::from_millis(2 * u64::from(uuid::Uuid::new_v4().as_bytes()[0]));
+    tokio::time::sleep(RETRY_INTERVAL + jitter).await;
+}
