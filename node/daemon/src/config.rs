@@ -27,6 +27,7 @@ mod document;
 mod endpoints;
 mod error;
 mod files;
+mod fixed_roles;
 mod http;
 mod layer;
 mod layers;
@@ -43,10 +44,12 @@ mod storage;
 mod sync;
 mod unusable_ports;
 
+pub(crate) use access::AccessSection;
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
+pub use fixed_roles::FixedRoles;
 pub(crate) use http::SPARE_CONNECTIONS;
 pub use http::{HttpLimits, HttpSection};
 pub use layers::{LoadedConfiguration, SetError, Setting};
@@ -107,6 +110,8 @@ pub struct Configuration {
     /// The memory that all collections with `storage: memory` share on this node, including their history. With `0`, it
     /// is [derived from the memory limit](../operate/sizing.md#collections-in-memory).
     pub memory_bytes: Size,
+    /// The endpoints that need no login. They require `access`, and are written inside it in YAML.
+    pub fixed_roles: FixedRoles,
 }
 
 impl Default for Configuration {
@@ -128,6 +133,7 @@ impl Default for Configuration {
             partition_by: BTreeMap::new(),
             salvage: Salvage::Manual,
             memory_bytes: Size(0),
+            fixed_roles: FixedRoles::default(),
         }
     }
 }
@@ -181,7 +187,7 @@ struct Written {
     cluster: ClusterSection,
     zenoh: ZenohOptions,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
-    access: Option<AccessOptions>,
+    access: Option<AccessSection>,
     http: HttpSection,
     storage: StorageSection,
     raft: RaftOptions,
@@ -202,11 +208,13 @@ impl Default for Written {
 impl From<Configuration> for Written {
     fn from(config: Configuration) -> Self {
         let collections = config.descriptions();
+        let access = config.access_section();
         let Configuration {
             node,
             cluster,
             zenoh,
-            access,
+            access: _,
+            fixed_roles: _,
             http,
             storage,
             raft,
@@ -230,6 +238,7 @@ impl From<Written> for Configuration {
         let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync, mirror } =
             written;
         let (storage, salvage, memory_bytes) = storage.into_parts();
+        let (access, fixed_roles) = access.map(AccessSection::into_parts).unzip();
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
         let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
         let chosen = collections.iter().filter(|it| !it.storage.is_default());
@@ -254,6 +263,7 @@ impl From<Written> for Configuration {
             partition_by,
             salvage,
             memory_bytes,
+            fixed_roles: fixed_roles.unwrap_or_default(),
         }
     }
 }

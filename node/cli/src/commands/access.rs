@@ -12,15 +12,14 @@ use crate::output::{self, Failure, Format};
 pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
     let config =
         configuration::load(&test.layers).map_err(|errors| Failure::Refused(errors.to_string()))?.config;
-    let Some(access) = &config.access else {
+    if config.access.is_none() {
         return Err(Failure::Refused(
             "this configuration has no access section: anyone who can reach the port has full access"
                 .to_owned(),
         ));
-    };
+    }
     let objects = (test.what.collection.as_str(), test.what.pattern.as_deref());
-    let (key, verdict) =
-        judge(&config.cluster.root, access, &test.who, objects, test.op).map_err(Failure::Usage)?;
+    let (key, verdict) = judge(&config, &test.who, objects, test.op).map_err(Failure::Usage)?;
     let user = &test.who;
     let (allowed, said) = match verdict {
         Verdict::Allowed { role, grant, keys } => {
@@ -29,7 +28,7 @@ pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
         Verdict::Denied { roles } => {
             (false, format!("denied: {key}, no grant of {} includes it", roles.join(", ")))
         }
-        Verdict::Unknown => (false, format!("denied: no user or certificate is named {user}")),
+        Verdict::Unknown => (false, format!("denied: no user, certificate or endpoint is named {user}")),
     };
     let shown = json!({"allowed": allowed, "message": said});
     output::line(format.select(said, &shown))?;
@@ -48,13 +47,15 @@ pub(super) async fn whoami(client: &GridClient, common: &Common) -> Result<(), F
         }
         roles => roles.unwrap_or_default(),
     };
+    // A listener with fixed roles has access control without a login.
+    let is_controlled = has_login || !roles.is_empty();
     if common.output == Format::Json {
         let roles: Map<String, Value> =
             roles.into_iter().map(|(name, role)| (name, role.grants.into())).collect();
-        let shown = json!({"access_control": has_login, "user": common.user, "certificate": common.cert, "roles": roles});
+        let shown = json!({"access_control": is_controlled, "user": common.user, "certificate": common.cert, "roles": roles});
         return Ok(output::line(shown.to_string())?);
     }
-    if !has_login {
+    if !is_controlled {
         return Ok(output::line("no login: the node has no access control, so everything is allowed")?);
     }
     common.user.iter().try_for_each(|user| output::line(format!("user: {user}")))?;

@@ -372,7 +372,7 @@ pub struct AccessTest {
     /// The configuration.
     #[command(flatten)]
     pub layers: Layers,
-    /// A user, or the common name of a certificate.
+    /// A user, the common name of a certificate, or an endpoint with fixed roles.
     #[arg(value_name = "USER")]
     pub who: String,
     /// collection[/object[/entry]], wildcards allowed. A write to a whole collection means a transaction.

@@ -4,6 +4,9 @@
 //! zenoh authenticates only inbound connections, and its rules deny everything to an unauthenticated peer. A
 //! node with access control therefore has two client sessions: one that enforces the rules and accepts
 //! clients and other nodes, and one with which the node logs in to the other nodes.
+//!
+//! A router would relay between those sessions, and deliver a request once per node. In router mode there is only the
+//! first, and the gateway dials the other nodes in such a way that both sides accept the connection.
 
 mod aliases;
 mod captured;
@@ -19,7 +22,7 @@ use odgm_shard_protocol::protocol::Keys;
 use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::node_identity::NodeIdentity;
 use odgm_transport::options::SessionOptions;
-use odgm_transport::relay::Aliases;
+use odgm_transport::relay::Admission;
 use odgm_transport::secrets::Secrets;
 use odgm_transport::session::Declaration;
 use odgm_transport::{Session, endpoint};
@@ -32,12 +35,12 @@ use self::dictionary::{Dictionary, Login};
 pub(crate) use self::login::User;
 pub use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
-use crate::config::{AccessOptions, Configuration};
+use crate::config::{AccessSection, Configuration};
 
 /// The access control settings and credentials that a node needs to open its sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
-    options: AccessOptions,
+    options: AccessSection,
     /// The node identities. The first is this node's own.
     identities: Vec<NodeIdentity>,
     logins: Vec<Login>,
@@ -48,12 +51,12 @@ pub struct Access {
 pub(crate) struct Guard {
     /// zenoh reads this file for as long as the session is open.
     _dictionary: Dictionary,
-    aliases: Aliases,
+    admission: Admission,
 }
 
 impl Guard {
-    pub(crate) fn aliases(&self) -> Aliases {
-        self.aliases.clone()
+    pub(crate) fn admission(&self) -> Admission {
+        self.admission.clone()
     }
 }
 
@@ -64,7 +67,7 @@ impl Access {
     /// # Errors
     /// Fails if a file cannot be read or contains no password.
     pub(crate) fn read(config: &Configuration, secrets: &Secrets) -> anyhow::Result<Option<Self>> {
-        let Some(options) = config.access.clone() else { return Ok(None) };
+        let Some(options) = config.access_section() else { return Ok(None) };
         let mut identities: Vec<_> = secrets.all().map(NodeIdentity::derive).collect();
         if identities.is_empty() {
             // A standalone node uses a random secret, so that no other node can log in.
@@ -77,7 +80,7 @@ impl Access {
         }
     }
 
-    pub(crate) fn options(&self) -> &AccessOptions {
+    pub(crate) fn options(&self) -> &AccessSection {
         &self.options
     }
 
@@ -92,11 +95,11 @@ impl Access {
 
     /// Returns a copy for a new `access` section or changed password files. A user whose password cannot be
     /// read is omitted, and the reason is returned.
-    pub(crate) fn changed(&self, options: AccessOptions) -> (Self, Vec<String>) {
+    pub(crate) fn changed(&self, options: AccessSection) -> (Self, Vec<String>) {
         Access::of(options, self.identities.clone())
     }
 
-    fn of(mut options: AccessOptions, identities: Vec<NodeIdentity>) -> (Self, Vec<String>) {
+    fn of(mut options: AccessSection, identities: Vec<NodeIdentity>) -> (Self, Vec<String>) {
         let mut logins: Vec<Login> = identities
             .iter()
             .map(|identity| (identity.user().to_owned(), identity.password().to_owned().into()))
@@ -110,7 +113,7 @@ impl Access {
             let added = password.map(|password| logins.push((name.clone(), password)));
             added.map_err(|error| unreadable.push(error)).is_ok()
         });
-        if !options.certificates.is_empty() {
+        if options.passwordless().next().is_some() {
             logins.push((CERTIFICATE_USER.to_owned(), CERTIFICATE_USER.to_owned().into()));
         }
         (Access { options, identities, logins }, unreadable)
@@ -134,7 +137,9 @@ impl Access {
             let password = password.clone();
             classes.names_of(name).into_iter().map(move |name| (name, password.clone()))
         };
-        let logins: Vec<Login> = self.logins.iter().flat_map(with_aliases).collect();
+        let mut logins: Vec<Login> = self.logins.iter().flat_map(with_aliases).collect();
+        // Anyone knows this login, and only clients with certificates use it without a suffix.
+        logins.retain(|(name, _)| name != CERTIFICATE_USER || !self.options.certificates.is_empty());
         let dictionary = Dictionary::new(&logins).context("failed to create the user list")?;
         let nodes: Vec<&str> = self.identities.iter().map(NodeIdentity::user).collect();
         options.connect.clear();
@@ -145,7 +150,7 @@ impl Access {
             "access_control",
             rules::access_control(&config.cluster.root, captured, &self.options, &nodes, &classes),
         );
-        Ok(Guard { _dictionary: dictionary, aliases: classes.aliases(&self.options) })
+        Ok(Guard { _dictionary: dictionary, admission: classes.admission(&self.options) })
     }
 
     /// Returns the options of the session that logs in at the other nodes to serve their clients, or `None`

@@ -3,7 +3,7 @@
 //!
 //! - The *listener* accepts clients and other nodes. It is replaced when users or roles change, and every
 //!   declaration is then repeated on its successor.
-//! - With access control, the *dialer* logs in at the other nodes, to serve their clients too.
+//! - With access control in peer mode, the *dialer* logs in at the other nodes, to serve their clients too.
 //!
 //! When the node has to leave the client network, both are closed for good.
 
@@ -84,7 +84,7 @@ impl ClientEndpoint {
         })
     }
 
-    /// Returns the dialer. Calls and liveliness watches on this endpoint use only the listener.
+    /// Returns the dialer. Calls and liveliness watches on this endpoint use it only for advanced publishers.
     pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
         self.dialer.clone()
     }
@@ -239,6 +239,12 @@ impl ClientEndpoint {
     }
 }
 
+/// Returns whether a key addresses advanced publishers. They are the only clients that declare tokens and queryables,
+/// and those of other nodes are reached only through the dialer.
+fn is_of_publishers(key: &KeyExpr<'_>) -> bool {
+    key.as_str().contains("/@adv/")
+}
+
 fn closed() -> Error {
     Error::Session("the session is closed".into())
 }
@@ -246,7 +252,12 @@ fn closed() -> Error {
 impl Session for ClientEndpoint {
     fn call(&self, call: Call) -> Result<Replies> {
         match self.listener() {
-            Listener::Open(session) => session.call(call),
+            Listener::Open(session) => match &self.dialer {
+                Some(dialer) if is_of_publishers(&call.key) => {
+                    Ok(session.call(call.clone())?.merge(dialer.call(call)?))
+                }
+                _ => session.call(call),
+            },
             Listener::Replacing => Err(Error::Session("the session is being replaced".into())),
             Listener::Left | Listener::Closed => {
                 Err(self.left.get().cloned().map_or_else(closed, Error::Session))
@@ -308,7 +319,9 @@ impl Session for ClientEndpoint {
     }
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
-        Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?))
+        let dialer = self.dialer.as_ref().filter(|_| is_of_publishers(key) && !self.listener().is_final());
+        let on_dialer = dialer.map(|dialer| dialer.watch(key, handler.clone())).transpose()?;
+        Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?.with(on_dialer)))
     }
 
     fn connections(&self) -> usize {

@@ -3,6 +3,7 @@
 
 mod credentials;
 pub(crate) mod discovery;
+mod endpoints;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,8 +13,8 @@ use anyhow::Context;
 use odgm_shard_server::cluster::ClusterMap;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
-use odgm_transport::options::SessionOptions;
-use odgm_transport::relay::{Gateway, ServerTls};
+use odgm_transport::options::{Mode, SessionOptions};
+use odgm_transport::relay::{Gateway, Remote, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
@@ -21,6 +22,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use self::credentials::Credentials;
+use self::endpoints::Endpoints;
 use crate::clients::access::{Access, CapturedKeys, Guard};
 use crate::clients::access_status::{AccessReport, AccessStatus};
 use crate::clients::endpoint::ClientEndpoint;
@@ -42,6 +44,8 @@ pub(crate) struct ClientPort {
     dialer: Option<Arc<ZenohSession>>,
     /// The endpoints of other nodes that are dialed in addition to `zenoh.connect`. Locked after `installed`.
     dialed: tokio::sync::Mutex<BTreeSet<String>>,
+    /// Locked after `installed`.
+    endpoints: tokio::sync::Mutex<Endpoints>,
     installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
     /// The users and roles in effect.
     access: watch::Sender<Option<Access>>,
@@ -74,16 +78,24 @@ impl ClientPort {
         access: Option<Access>,
         nodes: Arc<ZenohSession>,
     ) -> anyhow::Result<Self> {
-        let credentials = Credentials { access, tls: ServerTls::read(&config.client_session())? };
+        let tls = ServerTls::read(&config.client_session_with(config.fixed_roles.listeners.keys()))?;
+        let credentials = Credentials { access, tls };
         let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
         let mut opener =
             Opener { config: config.clone(), nodes, files: Default::default(), gateway: None, captured };
         let options = opener.options(&credentials);
-        let is_relayed = options.unrelayed_endpoints().0.len() < options.listen.len();
+        let is_relayed = !config.fixed_roles.listeners.is_empty()
+            || options.unrelayed_endpoints().0.len() < options.listen.len();
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
-        opener.gateway =
-            Gateway::bind(&options).await.context("failed to open the client session (zenoh.listen)")?;
+        let gateway = match credentials.access {
+            Some(_) => Gateway::open(&options).await.map(Some),
+            None => Gateway::bind(&options).await,
+        };
+        opener.gateway = gateway.context("failed to open the client session (zenoh.listen)")?;
+        let mut endpoints = Endpoints::default();
+        let problems = opener.apply(&mut endpoints, &credentials).await;
+        anyhow::ensure!(problems.is_empty(), problems.join("; "));
         let opened = opener
             .open(options, &credentials)
             .await
@@ -94,7 +106,11 @@ impl ClientPort {
         endpoint.set_locators(opener.attach(&opened));
         let access = watch::Sender::new(credentials.access.clone());
         let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
-        Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed, access })
+        let endpoints = tokio::sync::Mutex::new(endpoints);
+        let port =
+            ClientPort { opener, endpoint, dialer, dialed: Default::default(), endpoints, installed, access };
+        port.set_dialed(BTreeSet::new()).await;
+        Ok(port)
     }
 
     /// Returns the users and roles, which are `None` without access control.
@@ -113,7 +129,11 @@ impl ClientPort {
 
     /// Sets the client ports of other nodes to which this node connects, and reconnects whenever a connection is
     /// lost.
-    async fn set_dialed(&self, wanted: BTreeSet<String>) {
+    async fn set_dialed(&self, mut wanted: BTreeSet<String>) {
+        if let Some(gateway) = self.opener.gateway_to_nodes() {
+            wanted.extend(self.opener.config.client_session().connect);
+            return self.endpoints.lock().await.dial(gateway, Remote::Node, wanted);
+        }
         let installed = self.installed.lock().await;
         let session = match &*installed {
             (Credentials { access: Some(_), .. }, _) => self.dialer.as_ref(),
@@ -146,7 +166,8 @@ impl ClientPort {
         let (mut previous, mut problems) = (None, Vec::new());
         loop {
             let installed = self.installed.lock().await.0.clone();
-            status.publish(self.report(&installed, problems.clone()));
+            let unopened = self.opener.apply(&mut *self.endpoints.lock().await, &installed).await;
+            status.publish(self.report(&installed, [problems.clone(), unopened].concat()));
             uptime::pause(POLL_INTERVAL).await;
             let (load, config) = (load.clone(), self.opener.config.clone());
             let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
@@ -199,6 +220,9 @@ impl ClientPort {
         }
         if next.access != installed.access {
             self.access.send_replace(next.access.clone());
+            let ports =
+                next.access.iter().flat_map(|access| self.opener.config.fixed_role_ports(access.options()));
+            ports.for_each(|port| port.log());
         }
         let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
         let zenoh_has_certificate = options.unrelayed_endpoints().0.iter().any(is_encrypted);
@@ -254,7 +278,7 @@ impl ClientPort {
         let (session, next) = (self.endpoint.clone(), opened.session.clone());
         tokio::task::spawn_blocking(move || session.resume(next)).await??;
         self.endpoint.set_locators(self.opener.attach(&opened));
-        // With access control, the dialer makes these connections, and it is never replaced.
+        // With access control, the dialer or the gateway makes these connections, and is never replaced.
         if credentials.access.is_none() {
             for endpoint in self.dialed.lock().await.iter() {
                 opened.session.dial(endpoint.clone()).await;
@@ -265,6 +289,21 @@ impl ClientPort {
 }
 
 impl Opener {
+    /// Returns the gateway, if it dials the other nodes in place of a second session.
+    fn gateway_to_nodes(&self) -> Option<&Gateway> {
+        self.gateway
+            .as_ref()
+            .filter(|_| self.config.access.is_some() && self.config.client_session().mode == Mode::Router)
+    }
+
+    /// Opens and closes the endpoints with fixed roles, and returns the problems.
+    async fn apply(&self, endpoints: &mut Endpoints, credentials: &Credentials) -> Vec<String> {
+        match (&self.gateway, &credentials.access) {
+            (Some(gateway), Some(access)) => endpoints.apply(gateway, access.options()).await,
+            _ => Vec::new(),
+        }
+    }
+
     fn options(&self, credentials: &Credentials) -> SessionOptions {
         let mut options = SessionOptions { sessions: self.files.sessions, ..self.config.client_session() };
         options.config.entry("id").or_insert_with(|| self.nodes.follower_id().into());
@@ -279,8 +318,8 @@ impl Opener {
         let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
         let session = ZenohSession::open_detached(&options, "client").await?;
         match access {
-            Some(_) => self.nodes.lead_both(&session, None),
-            None => self.nodes.lead(&session),
+            Some(_) if self.gateway_to_nodes().is_none() => self.nodes.lead_both(&session, None),
+            _ => self.nodes.lead(&session),
         }
         let roles = access
             .map(|access| access.serve_roles(&*session as &dyn Session, &self.config, &captured))
@@ -290,7 +329,9 @@ impl Opener {
 
     async fn open_dialer(&self, credentials: &Credentials) -> anyhow::Result<Option<Arc<ZenohSession>>> {
         let options = credentials.access.as_ref().and_then(|access| access.dialer(&self.config));
-        let Some(mut options) = options else { return Ok(None) };
+        let Some(mut options) = options.filter(|_| self.gateway_to_nodes().is_none()) else {
+            return Ok(None);
+        };
         options.set("id", self.nodes.dialer_id().into());
         let dialer = ZenohSession::open(&options, "others")
             .await
@@ -307,7 +348,9 @@ impl Opener {
     fn attach(&self, opened: &Opened) -> Vec<String> {
         let mut endpoints = opened.session.locators();
         if let Some(gateway) = &self.gateway {
-            opened.session.attach(gateway, opened.guard.as_ref().map(Guard::aliases).unwrap_or_default());
+            opened
+                .session
+                .attach_with(gateway, opened.guard.as_ref().map(Guard::admission).unwrap_or_default());
             endpoints.extend_from_slice(gateway.locators());
         }
         tracing::info!(endpoints = endpoints.join(" "), "listening for clients");

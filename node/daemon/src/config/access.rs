@@ -1,15 +1,15 @@
 //! `access`: access control on the client port. `crate::clients::access` translates it into zenoh rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId};
 use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::node_identity::NODE_USER;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::endpoints::{MUTUAL_TLS, host, is_mutual};
+use super::endpoints::{MUTUAL_TLS, is_multicast, is_mutual};
 use super::error::Fault;
+use super::fixed_roles::{FixedRoles, is_dialable, listener_problem, router_problem};
 use super::secret::{Password, password_problem};
 use super::{Configuration, ZenohMode};
 
@@ -24,12 +24,25 @@ const BUILT_IN: [&str; 3] = ["reader", "writer", "admin"];
 pub struct AccessOptions {
     /// Users who log in with a password, by name.
     pub users: BTreeMap<String, UserOptions>,
-    /// Roles by the common name of a client's TLS certificate. Such a client logs in as `certificate` with
-    /// the password `certificate`, or as a user, in which case it also has that user's roles.
+    /// Roles by the common name of a client's TLS certificate. Such a client needs no login. If it logs in
+    /// as a user, it also has that user's roles.
     pub certificates: BTreeMap<String, Vec<String>>,
     /// Custom roles, in addition to `reader`, `writer` and `admin`, which cover all collections. A role
     /// permits whatever any of its grants allows.
     pub roles: BTreeMap<String, Vec<Grant>>,
+}
+
+/// The whole `access` section as it is written: [`AccessOptions`], which cannot gain a field, and [`FixedRoles`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct AccessSection {
+    pub(crate) users: BTreeMap<String, UserOptions>,
+    pub(crate) certificates: BTreeMap<String, Vec<String>>,
+    pub(crate) roles: BTreeMap<String, Vec<Grant>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listeners: BTreeMap<String, Vec<String>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) routers: BTreeMap<String, Vec<String>>,
 }
 
 /// A user who logs in with a password.
@@ -75,11 +88,29 @@ pub enum Permission {
 
 /// Deserializes the section if present. An empty section is rejected, because it must not leave the port
 /// open.
-pub(super) fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<AccessOptions>, D::Error> {
-    AccessOptions::deserialize(deserializer).map(Some)
+pub(super) fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<AccessSection>, D::Error> {
+    AccessSection::deserialize(deserializer).map(Some)
 }
 
-impl AccessOptions {
+impl Configuration {
+    pub(crate) fn access_section(&self) -> Option<AccessSection> {
+        let AccessOptions { users, certificates, roles } = self.access.clone()?;
+        let FixedRoles { listeners, routers } = self.fixed_roles.clone();
+        Some(AccessSection { users, certificates, roles, listeners, routers })
+    }
+}
+
+impl AccessSection {
+    pub(super) fn into_parts(self) -> (AccessOptions, FixedRoles) {
+        let AccessSection { users, certificates, roles, listeners, routers } = self;
+        (AccessOptions { users, certificates, roles }, FixedRoles { listeners, routers })
+    }
+
+    /// Iterates over the certificates and endpoints, which have roles without a password.
+    pub(crate) fn passwordless(&self) -> impl Iterator<Item = (&String, &Vec<String>)> {
+        self.certificates.iter().chain(&self.listeners).chain(&self.routers)
+    }
+
     /// Returns the grants of a role, or none if the role does not exist.
     pub(crate) fn grants(&self, role: &str) -> Vec<Grant> {
         use Permission::{Admin, Events, Read, Write};
@@ -115,22 +146,31 @@ impl AccessOptions {
                 }
             }
         }
-        if self.users.is_empty() && self.certificates.is_empty() {
-            faults.push(fault(&[], "must define users or certificates, otherwise no client can connect"));
+        if self.users.is_empty() && self.passwordless().next().is_none() {
+            faults.push(fault(
+                &[],
+                "must define users, certificates, listeners or routers, otherwise no client can connect",
+            ));
         }
+        let conflicts = config.fixed_role_conflicts().into_iter();
+        faults.extend(conflicts.map(|(section, endpoint, problem)| fault(&[section, endpoint], problem)));
         faults.extend(self.check_rest(config));
         faults
     }
 
-    /// Removes each user, certificate, role and grant that [`AccessOptions::check`] rejects. An unknown role
+    /// Removes each user, certificate, endpoint, role and grant that [`AccessSection::check`] rejects. An unknown role
     /// is removed from its holder, who keeps the other roles.
     pub(super) fn retain_valid(&mut self) {
         self.roles.retain(|name, grants| {
             grants.retain(|grant| grant.problem().is_none());
             is_name(name) && !BUILT_IN.contains(&name.as_str()) && !grants.is_empty()
         });
-        let holders =
-            self.users.values_mut().map(|user| &mut user.roles).chain(self.certificates.values_mut());
+        let others = [&mut self.certificates, &mut self.listeners, &mut self.routers];
+        let holders = self
+            .users
+            .values_mut()
+            .map(|user| &mut user.roles)
+            .chain(others.into_iter().flat_map(BTreeMap::values_mut));
         for roles in holders {
             roles.retain(|role| BUILT_IN.contains(&role.as_str()) || self.roles.contains_key(role));
         }
@@ -138,6 +178,8 @@ impl AccessOptions {
             match &fault.path[..] {
                 [_, section, name, ..] if section == "users" => drop(self.users.remove(name)),
                 [_, section, name, ..] if section == "certificates" => drop(self.certificates.remove(name)),
+                [_, section, name, ..] if section == "listeners" => drop(self.listeners.remove(name)),
+                [_, section, name, ..] if section == "routers" => drop(self.routers.remove(name)),
                 _ => {}
             }
         }
@@ -173,6 +215,12 @@ impl AccessOptions {
                 ));
             }
             faults.extend(self.check_roles(&["certificates", name], None, roles));
+        }
+        let listeners = self.listeners.iter().map(|entry| ("listeners", entry, listener_problem(entry.0)));
+        let routers = self.routers.iter().map(|entry| ("routers", entry, router_problem(entry.0)));
+        for (section, (endpoint, roles), problem) in listeners.chain(routers) {
+            faults.extend(problem.map(|problem| fault(&[section, endpoint], problem)));
+            faults.extend(self.check_roles(&[section, endpoint], None, roles));
         }
         for role in self.roles.keys() {
             if !is_name(role) || BUILT_IN.contains(&role.as_str()) {
@@ -212,11 +260,19 @@ impl AccessOptions {
         };
         let settings = config.zenoh_settings();
         let cluster = &config.cluster;
-        if config.zenoh.mode != ZenohMode::Peer {
+        if config.zenoh.mode == ZenohMode::Client {
             add(
                 &["zenoh", "mode"],
-                "must be peer when access is configured: other modes accept messages relayed by others",
+                "must be peer or router when access is configured: a client cannot enforce roles",
             );
+        }
+        for (n, endpoint) in config.zenoh.connect.iter().enumerate() {
+            if config.zenoh.mode == ZenohMode::Router && !is_dialable(endpoint) {
+                add(
+                    &["zenoh", "connect", &n.to_string()],
+                    "must be tcp|tls|quic/host:port without options in router mode with access",
+                );
+            }
         }
         if settings.get("access_control").is_some() {
             add(
@@ -231,7 +287,7 @@ impl AccessOptions {
             );
         }
         for (n, endpoint) in config.zenoh.listen.iter().enumerate() {
-            if host(endpoint).parse::<IpAddr>().is_ok_and(|ip| ip.is_multicast()) {
+            if is_multicast(endpoint) {
                 add(
                     &["zenoh", "listen", &n.to_string()],
                     "must not be a multicast group when access is configured: multicast has no authentication",
@@ -248,7 +304,7 @@ impl AccessOptions {
             !config.zenoh.connect.is_empty() || !cluster.peers.is_empty() || cluster.expected_nodes > 1;
         if others && cluster.secret_file.is_empty() {
             let problem = "must name a file that all nodes share when access is configured: the nodes authenticate \
-                 each other with this secret";
+                 each other with this secret. A router belongs in access.routers, not in zenoh.connect";
             add(&["cluster", "secret_file"], problem);
         }
         for (key, endpoints) in [("listen", &cluster.listen), ("peers", &cluster.peers)] {

@@ -16,8 +16,8 @@ use super::endpoints::{MUTUAL_TLS, is_encrypted, is_loopback, mutual_tls_slip};
 use super::error::Fault;
 use super::provenance::Provenance;
 use super::{
-    Compression, ConfigErrors, Configuration, DataBackend, LogBackend, Period, Size, SnapshotBackend,
-    ZenohMode,
+    Compression, ConfigErrors, Configuration, DataBackend, FixedRoles, LogBackend, Period, Size,
+    SnapshotBackend, ZenohMode,
 };
 
 struct Faults(Vec<Fault>);
@@ -89,7 +89,11 @@ impl Configuration {
         for (key, problem) in self.problems_of_copies() {
             faults.add(&key, problem);
         }
-        faults.0.extend(self.access.iter().flat_map(|access| access.check(self)));
+        match self.access_section() {
+            Some(access) => faults.0.extend(access.check(self)),
+            None if self.fixed_roles == FixedRoles::default() => {}
+            None => faults.add("access", "is required for listeners and routers with fixed roles"),
+        }
         faults.0
     }
 
@@ -392,7 +396,7 @@ impl Configuration {
     }
 }
 
-fn is_endpoint(text: &str) -> bool {
+pub(super) fn is_endpoint(text: &str) -> bool {
     let Some((protocol, rest)) = text.split_once('/') else { return false };
     let address = rest.split(['?', '#']).next().unwrap_or_default();
     let Some((host, port)) = address.rsplit_once(':') else { return false };

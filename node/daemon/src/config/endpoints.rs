@@ -19,6 +19,24 @@ pub(super) fn host(endpoint: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
+pub(super) fn port(endpoint: &str) -> Option<u16> {
+    endpoint.split(['?', '#']).next()?.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Returns whether two listeners need the same socket.
+pub(super) fn collide(one: &str, other: &str) -> bool {
+    let is_udp = |endpoint: &str| endpoint.starts_with("udp/") || endpoint.starts_with("quic/");
+    let covers = |any: &str, other: &str| any == "::" || any == "0.0.0.0" && !other.contains(':');
+    let (first, second) = (host(one), host(other));
+    port(one) == port(other)
+        && is_udp(one) == is_udp(other)
+        && (first == second || covers(first, second) || covers(second, first))
+}
+
+pub(super) fn is_multicast(endpoint: &str) -> bool {
+    host(endpoint).parse::<IpAddr>().is_ok_and(|ip| ip.is_multicast())
+}
+
 pub(super) fn is_loopback(endpoint: &str) -> bool {
     let host = host(endpoint);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())

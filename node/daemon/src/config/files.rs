@@ -29,7 +29,8 @@ impl Configuration {
         if is_read(&self.cluster.secret_file) {
             errors.extend(self.read_secrets().err().map(|error| format!("{error:#}")));
         }
-        let (session, settings) = (self.client_session(), self.zenoh_settings());
+        let session = self.client_session_with(self.fixed_roles.listeners.keys());
+        let settings = self.zenoh_settings();
         let users = settings
             .get(DICTIONARY)
             .and_then(|file| file.as_str())
@@ -42,7 +43,7 @@ impl Configuration {
             .any(|form| settings.get(&format!("transport/link/tls/root_ca_certificate{form}")).is_some());
         let needs_them =
             |endpoint: &String| is_mutual(endpoint, &settings) && !endpoint.contains("root_ca_certificate");
-        if !has_authorities && self.zenoh.listen.iter().any(needs_them) {
+        if !has_authorities && session.listen.iter().any(needs_them) {
             errors.push("root_ca_certificate: must be set with enable_mtls".to_owned());
         }
         if session.certificate_files().unwrap_or_default().iter().all(|file| is_read(file)) {

@@ -6,8 +6,9 @@ use odgm_transport::settings::ZenohSettings;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::Configuration;
+use super::access::ALL;
 use super::endpoints::{DICTIONARY, is_encrypted, is_loopback, is_mutual};
+use super::{AccessSection, Configuration, Grant};
 
 /// What the HTTP port offers of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -21,7 +22,7 @@ pub enum DataAccess {
 /// One listening address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Port {
-    /// `client`, `cluster` or `http`.
+    /// `client`, `cluster` or `http`; or `router` for the port of a router that the node connects to.
     port: &'static str,
     address: String,
     reachable_from: String,
@@ -53,8 +54,44 @@ impl Configuration {
         if ports.is_empty() {
             ports.push(self.client_port(None, &settings));
         }
+        ports.extend(self.access_section().iter().flat_map(|access| self.fixed_role_ports(access)));
         ports.extend(self.cluster.listen.iter().map(|endpoint| self.cluster_port(endpoint)));
         ports
+    }
+
+    /// Describes the endpoints of `access` that need no login.
+    pub(crate) fn fixed_role_ports(&self, access: &AccessSection) -> Vec<Port> {
+        let settings = self.zenoh_settings();
+        let protection = |who: &str, endpoint: &str, roles: &[String]| {
+            let role = |name: &String| {
+                format!(
+                    "the role {name} ({})",
+                    Vec::from_iter(access.grants(name).iter().map(allowed)).join("; ")
+                )
+            };
+            let roles = Vec::from_iter(roles.iter().map(role)).join(" and ");
+            format!("no login: {who} has {roles}; {}", encryption(is_encrypted(endpoint)))
+        };
+        let listeners = access.listeners.iter().map(|(endpoint, roles)| {
+            let is_mutual = is_mutual(endpoint, &settings);
+            let who = if is_mutual { "any client with a certificate" } else { "any client" };
+            Port {
+                port: "client",
+                address: endpoint.clone(),
+                reachable_from: reach(is_loopback(endpoint)).to_owned(),
+                protection: protection(who, endpoint, roles),
+                open: !is_mutual && !is_loopback(endpoint),
+            }
+        });
+        // Even a router on this machine may listen on the network.
+        let routers = access.routers.iter().map(|(endpoint, roles)| Port {
+            port: "router",
+            address: endpoint.clone(),
+            reachable_from: "that router's network".to_owned(),
+            protection: protection("any program behind it", endpoint, roles),
+            open: true,
+        });
+        listeners.chain(routers).collect()
     }
 
     /// Returns what the HTTP port offers of the data. `has_file` says whether there is a configuration file.
@@ -158,6 +195,17 @@ impl Configuration {
             ),
             open: protection.is_none() && !is_loopback(endpoint),
         }
+    }
+}
+
+/// Describes a grant, such as `read, write on objects arm-* of robots`.
+fn allowed(grant: &Grant) -> String {
+    let permissions =
+        Vec::from_iter(grant.allow.iter().map(|it| format!("{it:?}").to_lowercase())).join(", ");
+    let collections = grant.collections.join(", ").replace(ALL, "all collections");
+    match grant.objects.as_slice() {
+        [] => format!("{permissions} on {collections}"),
+        prefixes => format!("{permissions} on objects {}* of {collections}", prefixes.join("*, ")),
     }
 }
 

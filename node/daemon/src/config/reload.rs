@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use figment::value::{Dict, Value};
 use serde::de::DeserializeOwned;
 
-use super::{AccessOptions, Configuration, document};
+use super::{AccessSection, Configuration, document};
 
 /// The usable part of the `access` section, and the configuration errors.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub struct ReloadedAccess {
 #[derive(Debug, Clone)]
 enum Section {
     /// The section of a valid configuration.
-    Valid(Option<AccessOptions>),
+    Valid(Option<AccessSection>),
     /// The section of an invalid configuration, as written.
     Unchecked(Dict),
     Unreadable,
@@ -28,7 +28,7 @@ enum Section {
 impl ReloadedAccess {
     /// Takes the `access` section of a valid configuration.
     pub fn valid(config: Configuration) -> Self {
-        ReloadedAccess { section: Section::Valid(config.access), errors: Vec::new() }
+        ReloadedAccess { section: Section::Valid(config.access_section()), errors: Vec::new() }
     }
 
     /// `section` is the value of `access`, if it could be read.
@@ -51,7 +51,7 @@ impl ReloadedAccess {
     }
 
     /// Returns the options that replace `installed`.
-    pub(crate) fn over(&self, installed: &AccessOptions) -> AccessOptions {
+    pub(crate) fn over(&self, installed: &AccessSection) -> AccessSection {
         match &self.section {
             Section::Valid(Some(options)) => options.clone(),
             Section::Valid(None) | Section::Unreadable => installed.clone(),
@@ -60,16 +60,23 @@ impl ReloadedAccess {
     }
 }
 
-fn salvage(section: &Dict, installed: &AccessOptions) -> AccessOptions {
+fn salvage(section: &Dict, installed: &AccessSection) -> AccessSection {
     // If there is an unknown key, assume that a missing key is misspelled and keep its current value.
-    let has_unknown_key =
-        section.keys().any(|key| !["users", "certificates", "roles"].contains(&key.as_str()));
-    let mut options = if has_unknown_key { installed.clone() } else { AccessOptions::default() };
+    let has_unknown_key = section
+        .keys()
+        .any(|key| !["users", "certificates", "roles", "listeners", "routers"].contains(&key.as_str()));
+    let mut options = if has_unknown_key { installed.clone() } else { AccessSection::default() };
     if let Some(users) = section.get("users") {
         options.users = entries(users, read);
     }
-    if let Some(certificates) = section.get("certificates") {
-        options.certificates = entries(certificates, read);
+    for (key, holders) in [
+        ("certificates", &mut options.certificates),
+        ("listeners", &mut options.listeners),
+        ("routers", &mut options.routers),
+    ] {
+        if let Some(given) = section.get(key) {
+            *holders = entries(given, read);
+        }
     }
     if let Some(roles) = section.get("roles") {
         options.roles = entries(roles, |grants| Some(grants.as_array()?.iter().filter_map(read).collect()));

@@ -92,7 +92,10 @@ fn may_be_secret(path: &[String]) -> bool {
     let names_file = |key: &String| key.ends_with("_file") || key.ends_with("private_key");
     match path {
         [.., last] if names_file(last) => false,
-        [access, section, ..] if access == "access" && (section == "roles" || section == "certificates") => {
+        [access, section, ..]
+            if access == "access"
+                && ["roles", "certificates", "listeners", "routers"].contains(&section.as_str()) =>
+        {
             false
         }
         [access, _, _, key, ..] if access == "access" && key == "roles" => false,

@@ -27,8 +27,14 @@ const PROTECTING: &[(&str, &[&str])] = &[
     ("zenoh.listen", &[]),
 ];
 /// The sections whose keys all protect the client port.
-const SECTIONS: [&str; 4] =
-    ["access.users", "access.certificates", "access.roles", "zenoh.config.access_control"];
+const SECTIONS: [&str; 6] = [
+    "access.users",
+    "access.certificates",
+    "access.roles",
+    "access.listeners",
+    "access.routers",
+    "zenoh.config.access_control",
+];
 
 /// Returns the protecting key or section that an ignored variable was probably meant to set.
 pub(super) fn intended_key(name: &str, value: &str) -> Option<&'static str> {

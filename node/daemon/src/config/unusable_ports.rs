@@ -7,14 +7,21 @@ use socket2::{Domain, Socket, Type};
 
 use super::Configuration;
 
+const FIXED_ROLES: &str = "access.listeners";
+
 impl Configuration {
     /// Tries to bind each listening address, and returns a remedy for each that fails. It never listens, so no
     /// client notices. Call it before the node opens its own ports. Resolving a host name may block.
     pub fn unusable_ports(&self) -> Vec<String> {
+        self.listening().filter_map(|(setting, endpoint)| remedy(setting, endpoint)).collect()
+    }
+
+    /// Returns each listening address with its setting.
+    pub(super) fn listening(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let zenoh = self.zenoh.listen.iter().map(|endpoint| ("zenoh.listen", endpoint));
         let cluster = self.cluster.listen.iter().map(|endpoint| ("cluster.listen", endpoint));
-        let all = zenoh.chain(cluster).chain([("http.listen", &self.http.listen)]);
-        all.filter_map(|(setting, endpoint)| remedy(setting, endpoint)).collect()
+        let fixed = self.fixed_roles.listeners.keys().map(|endpoint| (FIXED_ROLES, endpoint));
+        zenoh.chain(cluster).chain([("http.listen", &self.http.listen)]).chain(fixed)
     }
 }
 
@@ -28,7 +35,10 @@ fn remedy(setting: &str, endpoint: &str) -> Option<String> {
         None => (Type::STREAM, locator),
     };
     let (without_port, _) = locator.rsplit_once(':')?;
-    let other_port = format!("choose another port with --set {setting}={without_port}:PORT");
+    let other_port = match setting {
+        FIXED_ROLES => format!("choose another port in {setting}"),
+        _ => format!("choose another port with --set {setting}={without_port}:PORT"),
+    };
     match bind(address.to_socket_addrs().ok()?.next()?, kind).err()?.kind() {
         ErrorKind::AddrInUse => Some(format!("Another program uses {address}: stop it, or {other_port}")),
         ErrorKind::PermissionDenied => Some(format!("This user may not listen on {address}: {other_port}")),

@@ -3,6 +3,7 @@
 mod change;
 pub(crate) mod cluster;
 mod http;
+mod passwordless;
 mod refusals;
 mod secrets;
 mod tls;
@@ -167,7 +168,7 @@ async fn each_role_is_allowed_exactly_its_granted_operations() {
     for user in USERS {
         sessions.push((user, log_in(node.endpoint(), user).await));
     }
-    check_table(&node, &sessions, false).await;
+    check_table(node.endpoint(), &sessions, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,12 +181,12 @@ async fn clients_behind_a_zenoh_router_have_the_permissions_of_its_user() {
         sessions.push((user, session));
         routers.push(router);
     }
-    check_table(&node, &sessions, true).await;
+    check_table(node.endpoint(), &sessions, true).await;
 }
 
 /// A router replies with the tokens it knows, so a query that is too broad returns those its user may see.
-async fn check_table(node: &Node, sessions: &[(&str, Session)], is_routed: bool) {
-    let admin = log_in(node.endpoint(), "admin").await;
+async fn check_table(endpoint: &str, sessions: &[(&str, Session)], is_routed: bool) {
+    let admin = log_in(endpoint, "admin").await;
     until(&admin, "odgm/**?count=1", |answers| answers.errors.len() == 4).await;
     let mut wrong = Vec::new();
     for (user, session) in sessions {
@@ -271,13 +272,20 @@ async fn each_role_receives_only_permitted_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_client_can_impersonate_a_node() {
     let node = tokio::task::block_in_place(start);
-    let admin = log_in(node.endpoint(), "admin").await;
+    let mut sessions = Vec::new();
+    for user in USERS {
+        sessions.push((user, log_in(node.endpoint(), user).await));
+    }
+    check_impersonation(node.endpoint(), &sessions).await;
+}
+
+async fn check_impersonation(endpoint: &str, sessions: &[(&str, Session)]) {
+    let admin = log_in(endpoint, "admin").await;
     until(&admin, "odgm/**?count=1", |answers| answers.errors.len() == 4).await;
     let events = admin.declare_subscriber("odgm/@ev/**").await.unwrap();
     barrier(&admin).await;
     let mut forged = Vec::new();
-    for user in USERS {
-        let session = log_in(node.endpoint(), user).await;
+    for (user, session) in sessions {
         let token = session.liveliness().declare_token(format!("odgm/@live/node/{user}")).await.unwrap();
         let server = session
             .declare_queryable("odgm/@meta/robots")
@@ -290,8 +298,9 @@ async fn no_client_can_impersonate_a_node() {
         session.put("odgm/@ev/robots/0/arm-1", "forged").await.unwrap();
         session.put("odgm/@cmd/robots/0/arm-1", "forged").await.unwrap();
         session.put("odgm/@live/node/forged", "forged").await.unwrap();
-        barrier(&session).await;
-        forged.push((token, server, session));
+        // Unlike the key of `barrier`, this one is served only by the node.
+        assert!(!ask(session, "odgm/@access/*", None).await.samples.is_empty());
+        forged.push((token, server));
     }
     assert_eq!(tokens(&admin, "odgm/@live/node/*").await, ["odgm/@live/node/odgm-0"]);
     let answers = ask(&admin, "odgm/@meta/robots", None).await;

@@ -1,24 +1,24 @@
-//! Passes the roles of a client certificate through the relay, behind which zenoh cannot see the certificate.
+//! Passes the roles of a certificate or an endpoint through the relay, behind which zenoh can see neither.
 //!
-//! Certificates with the same roles form a class, and each class has a random suffix. The relay appends it to
-//! the name of a user who logs in with such a certificate. Each login is also registered with zenoh under
-//! each suffix, with the same password.
+//! Those with the same roles form a class, and each class has a random suffix. The relay appends it to the name of
+//! a user who logs in with such a certificate, or itself logs in as `certificate` with the suffix. Each login is also
+//! registered with zenoh under each suffix, with the same password.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odgm_transport::relay::Aliases;
+use odgm_transport::relay::Admission;
 use uuid::Uuid;
 
-use crate::config::AccessOptions;
+use crate::config::AccessSection;
 
-/// The suffix for each distinct set of certificate roles.
+/// The suffix for each distinct set of roles.
 #[derive(Debug, Default)]
 pub(super) struct Classes<'a>(BTreeMap<BTreeSet<&'a String>, String>);
 
 impl<'a> Classes<'a> {
-    pub(super) fn of(options: &'a AccessOptions) -> Self {
+    pub(super) fn of(options: &'a AccessSection) -> Self {
         let suffix = || format!("+{}", Uuid::new_v4().simple());
-        Classes(options.certificates.values().map(|roles| (roles.iter().collect(), suffix())).collect())
+        Classes(options.passwordless().map(|(_, roles)| (roles.iter().collect(), suffix())).collect())
     }
 
     /// Iterates over the roles and the suffix of each class.
@@ -33,9 +33,15 @@ impl<'a> Classes<'a> {
             .collect()
     }
 
-    /// Returns the suffix for each certificate name, for use by the relay.
-    pub(super) fn aliases(&self, options: &'a AccessOptions) -> Aliases {
-        let suffix = |roles: &'a Vec<String>| self.0.get(&roles.iter().collect()).cloned();
-        options.certificates.iter().filter_map(|(name, roles)| Some((name.clone(), suffix(roles)?))).collect()
+    /// Returns the suffix for each certificate name and endpoint, for use by the relay.
+    pub(super) fn admission(&self, options: &'a AccessSection) -> Admission {
+        let alias = |(name, roles): (&String, &'a Vec<String>)| {
+            Some((name.clone(), self.0.get(&roles.iter().collect())?.clone()))
+        };
+        let mut admission = Admission::default();
+        admission.certificates = options.certificates.iter().filter_map(alias).collect();
+        admission.listeners = options.listeners.iter().filter_map(alias).collect();
+        admission.routers = options.routers.iter().filter_map(alias).collect();
+        admission
     }
 }

@@ -26,6 +26,12 @@ pub(super) struct Keys {
     /// publisher sends nothing until it does. Nodes declare entire partitions, even if the grant covers only
     /// part of them.
     pub(super) served: Vec<String>,
+    /// Keys on which an advanced publisher may declare its token and its cache, and send heartbeats.
+    pub(super) advertised: Vec<String>,
+    /// Keys on which such a publisher receives history queries, and learns who waits for its token and heartbeats.
+    pub(super) recalled: Vec<String>,
+    /// Keys with which it may reply. It receives no other queries.
+    pub(super) replied: Vec<String>,
 }
 
 impl Keys {
@@ -39,19 +45,28 @@ impl Keys {
     }
 
     fn add_captured(&mut self, captured: &CapturedKeys, collection: &str, grant: &Grant) {
+        let own = captured.keys(collection, &grant.objects);
+        let whole = captured.keys(collection, &[]);
         for permission in &grant.allow {
-            let granted = match permission {
-                Permission::Read => &mut self.asked,
-                Permission::Write => &mut self.put,
-                Permission::Events => &mut self.watched,
+            match permission {
+                Permission::Read => {
+                    self.asked.extend(own.iter().cloned().chain(histories(&own)));
+                    self.seen.extend(publishers(&own));
+                    self.served.extend(histories(&whole));
+                }
+                Permission::Write => {
+                    self.put.extend_from_slice(&own);
+                    self.advertised.extend(publishers(&own));
+                    self.recalled.extend(histories(&whole));
+                    self.replied.extend_from_slice(&own);
+                }
+                Permission::Events => {
+                    self.watched.extend(own.iter().cloned().chain(publishers(&own)));
+                    self.seen.extend(publishers(&own));
+                }
                 Permission::Admin => continue,
-            };
-            granted.extend(captured.keys(collection, &grant.objects));
-            self.served.extend(captured.keys(collection, &[]));
-            if *permission == Permission::Read {
-                self.asked.extend(histories(captured.keys(collection, &grant.objects)));
-                self.served.extend(histories(captured.keys(collection, &[])));
             }
+            self.served.extend_from_slice(&whole);
         }
     }
 
@@ -129,8 +144,13 @@ impl Keys {
 }
 
 /// Returns the keys on which advanced subscribers query the history of captured keys.
-fn histories(keys: Vec<String>) -> impl Iterator<Item = String> {
-    keys.into_iter().map(|keys| keys + "/@adv/**")
+fn histories(keys: &[String]) -> impl Iterator<Item = String> {
+    keys.iter().map(|keys| format!("{keys}/@adv/**"))
+}
+
+/// Returns the keys of the tokens, caches and heartbeats of the advanced publishers of captured keys.
+fn publishers(keys: &[String]) -> impl Iterator<Item = String> {
+    keys.iter().map(|keys| format!("{keys}/@adv/pub/**"))
 }
 
 /// Returns all keys that nodes and clients use.
@@ -154,7 +174,7 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         .iter()
         .map(|keys| format!("{root}/{keys}"))
         .chain(captured.keys(ALL, &[]))
-        .chain(histories(captured.keys(ALL, &[])))
+        .chain(histories(&captured.keys(ALL, &[])))
         .collect()
 }
 

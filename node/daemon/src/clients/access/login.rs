@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use super::captured::CapturedKeys;
 use super::rules::{self, Flow, Message, Rule};
-use crate::config::AccessOptions;
+use crate::config::AccessSection;
 
 /// A user whose password was verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ impl User {
     /// Returns the user if the password is one of `logins`. The logins of nodes and of certificates are no users.
     pub(super) fn verify(
         root: &str,
-        options: &AccessOptions,
+        options: &AccessSection,
         logins: &[super::dictionary::Login],
         (name, password): (&str, &str),
     ) -> Option<User> {

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::captured::CapturedKeys;
 use super::keys;
-use crate::config::AccessOptions;
+use crate::config::AccessSection;
 use crate::json::json_sample;
 
 /// Maximum number of queued queries.
@@ -27,10 +27,11 @@ pub(super) fn serve(
     session: &dyn Session,
     keys: &Keys,
     captured: &CapturedKeys,
-    options: &AccessOptions,
+    options: &AccessSection,
 ) -> odgm_transport::Result<Box<dyn Declaration>> {
     let of_users = options.users.values().map(|user| &user.roles);
-    let names: BTreeSet<&String> = of_users.chain(options.certificates.values()).flatten().collect();
+    let names: BTreeSet<&String> =
+        of_users.chain(options.passwordless().map(|(_, roles)| roles)).flatten().collect();
     let role = |name: &String| {
         Some(json_sample(keys.role(name)?, &json!(describe(keys.root(), captured, options, name))))
     };
@@ -60,7 +61,7 @@ async fn answer(mut queries: mpsc::Receiver<Query>, replies: Arc<[Sample]>) {
         .await;
 }
 
-fn describe(root: &str, captured: &CapturedKeys, options: &AccessOptions, name: &str) -> Role {
+fn describe(root: &str, captured: &CapturedKeys, options: &AccessSection, name: &str) -> Role {
     let mut role = Role::default();
     for grant in options.grants(name) {
         let keys = keys::Keys::of(root, captured, &grant);

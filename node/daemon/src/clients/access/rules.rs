@@ -11,6 +11,8 @@
 //! | declare_subscriber | watches | learns who receives its puts |
 //! | declare_queryable | never | learns who answers its queries |
 //! | liveliness tokens | never its own | sees those of the nodes |
+//!
+//! The exception is a writer of captured keys, which may act as their advanced publisher under `KEY/@adv/pub`.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ use serde_json::{Value, json};
 use super::aliases::Classes;
 use super::captured::CapturedKeys;
 use super::keys::{self, Keys};
-use crate::config::AccessOptions;
+use crate::config::AccessSection;
 
 /// A message type, as named by zenoh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -83,7 +85,8 @@ pub(super) fn of_grant(
         DeclareLivelinessSubscriber, DeclareQueryable, DeclareSubscriber, Delete, LivelinessQuery,
         LivelinessToken, Put, Query, Reply,
     };
-    let Keys { asked, put, watched, seen, served } = Keys::of(root, captured, grant);
+    let Keys { asked, put, watched, seen, served, advertised, recalled, replied } =
+        Keys::of(root, captured, grant);
     let parts = [
         (Ingress, vec![Query], asked.clone()),
         (Egress, vec![Reply], asked),
@@ -93,6 +96,9 @@ pub(super) fn of_grant(
         (Ingress, vec![LivelinessQuery, DeclareLivelinessSubscriber], seen.clone()),
         (Egress, vec![LivelinessToken], seen),
         (Egress, vec![DeclareQueryable, DeclareSubscriber], served),
+        (Ingress, vec![LivelinessToken, DeclareQueryable, Put], advertised),
+        (Egress, vec![Query, DeclareSubscriber, DeclareLivelinessSubscriber, LivelinessQuery], recalled),
+        (Ingress, vec![Reply], replied),
     ];
     let some = parts.into_iter().enumerate().filter(|(_, (.., keys))| !keys.is_empty());
     some.map(|(part, (flow, messages, keys))| Rule {
@@ -156,7 +162,7 @@ fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
 pub(super) fn access_control(
     root: &str,
     captured: &CapturedKeys,
-    options: &AccessOptions,
+    options: &AccessSection,
     nodes: &[&str],
     classes: &Classes<'_>,
 ) -> Value {
@@ -183,8 +189,8 @@ pub(super) fn access_control(
     }
     let anonymous = vec![CERTIFICATE_USER.to_owned()];
     allow("no user".to_owned(), "usernames", anonymous, of_access_plane(root, None));
-    // Behind the relay, a certificate is identified by the suffix of the user name. On zenoh's own links,
-    // zenoh sees the certificate directly.
+    // Behind the relay, a certificate or an endpoint is identified by the suffix of the user name. On zenoh's own
+    // links, zenoh sees the certificate directly.
     for (number, (roles, suffix)) in classes.iter().enumerate() {
         let logins = options.users.keys().map(String::as_str).chain([CERTIFICATE_USER]);
         let names = logins.map(|login| format!("{login}{suffix}")).collect();
@@ -225,10 +231,11 @@ mod tests {
             objects: vec!["arm-".into(), "ü".into()],
             allow: vec![Permission::Read, Permission::Write, Permission::Events],
         };
-        let options = AccessOptions {
+        let options = AccessSection {
             users: own.into(),
             certificates: [("gate.example".to_owned(), vec!["arms".to_owned()])].into(),
             roles: [("arms".to_owned(), vec![arms])].into(),
+            ..AccessSection::default()
         };
         let mut session = SessionOptions::default();
         session.set(

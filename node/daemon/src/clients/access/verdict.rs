@@ -4,7 +4,7 @@ use odgm_transport::KeyExpr;
 
 use super::captured::CapturedKeys;
 use super::rules::{self, Flow, Message};
-use crate::config::{AccessOptions, Permission};
+use crate::config::{Configuration, Permission};
 
 /// The result of an access check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,23 +23,24 @@ pub enum Verdict {
         /// The roles of the user.
         roles: Vec<String>,
     },
-    /// No user or certificate has this name.
+    /// No user, certificate or endpoint has this name.
     Unknown,
 }
 
-/// Checks whether `name`, a user or the common name of a certificate, has a permission on objects of a
-/// collection. `objects` are the chunks after the partition; `None` means the entire collection or a
+/// Checks whether `name`, a user, the common name of a certificate or an endpoint, has a permission on objects
+/// of a collection. `objects` are the chunks after the partition; `None` means the entire collection or a
 /// transaction.
 ///
 /// # Errors
 /// Fails if the chunks do not form a valid key.
 pub fn judge(
-    root: &str,
-    options: &AccessOptions,
+    config: &Configuration,
     name: &str,
     (collection, objects): (&str, Option<&str>),
     wants: Permission,
 ) -> Result<(KeyExpr<'static>, Verdict), String> {
+    let root = &config.cluster.root;
+    let options = config.access_section().unwrap_or_default();
     let (plane, message) = match wants {
         Permission::Read => ("", Message::Query),
         Permission::Write => ("@cmd/", Message::Query),
@@ -54,11 +55,11 @@ pub fn judge(
     };
     let key = odgm_transport::canonize(format!("{root}/{plane}{collection}{rest}"))?;
     let user = options.users.get(name).map(|user| &user.roles);
-    let certificate = options.certificates.get(name);
-    if user.or(certificate).is_none() {
+    let other = options.passwordless().find(|(known, _)| *known == name).map(|(_, roles)| roles);
+    if user.or(other).is_none() {
         return Ok((key, Verdict::Unknown));
     }
-    let roles: Vec<String> = user.into_iter().chain(certificate).flatten().cloned().collect();
+    let roles: Vec<String> = user.into_iter().chain(other).flatten().cloned().collect();
     for role in &roles {
         for (number, grant) in options.grants(role).iter().enumerate() {
             let rules = rules::of_grant(root, &CapturedKeys::default(), role, number, grant);

@@ -83,6 +83,14 @@ impl<T: ?Sized + Send + Sync> Redeclare for Slot<T> {
 #[derive(Debug)]
 pub(super) struct Declared<T: ?Sized>(pub(super) Arc<Slot<T>>);
 
+impl<T: ?Sized> Declared<T> {
+    /// Adds an instance that was declared on the dialer separately.
+    pub(super) fn with(self, on_dialer: Option<Box<T>>) -> Self {
+        replace(&self.0.on_dialer, on_dialer);
+        self
+    }
+}
+
 impl Declaration for Declared<dyn Declaration> {}
 
 impl Publisher for Declared<dyn Publisher> {

@@ -29,11 +29,7 @@ impl Credentials {
         loaded: ReloadedAccess,
         config: &Configuration,
     ) -> (Credentials, Vec<String>) {
-        let now = certificate_time();
-        let (tls, unusable) = self.tls.reload(&config.client_session(), now);
-        let mut problems: Vec<String> =
-            unusable.iter().map(|problem| format!("not installed: {problem}")).collect();
-        problems.extend(tls.validity_problem(now).map(|problem| problem.to_string()));
+        let mut problems = Vec::new();
         let is_switched = loaded.is_enabled().is_some_and(|is_enabled| is_enabled != self.access.is_some());
         if is_switched {
             problems.push(
@@ -47,6 +43,11 @@ impl Credentials {
             problems.extend(unreadable);
             access
         });
+        let now = certificate_time();
+        let listeners = access.iter().flat_map(|access| access.options().listeners.keys());
+        let (tls, unusable) = self.tls.reload(&config.client_session_with(listeners), now);
+        problems.extend(unusable.iter().map(|problem| format!("not installed: {problem}")));
+        problems.extend(tls.validity_problem(now).map(|problem| problem.to_string()));
         (Credentials { access, tls }, problems)
     }
 }

@@ -9,13 +9,14 @@ use serde_json::Value;
 use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 17] = [
+const SOURCES: [&str; 18] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
     "node/daemon/src/config/sync.rs",
     "node/daemon/src/config/mirror.rs",
     "node/daemon/src/config/access.rs",
+    "node/daemon/src/config/fixed_roles.rs",
     "node/mirror/src/sync/side.rs",
     "shard/server/src/cluster/capture/spec.rs",
     "shard/server/src/cluster/collection.rs",
@@ -128,15 +129,16 @@ fn the_configuration_page_matches_the_doc_comments() {
     for source in SOURCES {
         types_of(&std::fs::read_to_string(root().join(source)).unwrap(), &mut types);
     }
-    // These are written inside their collections.
-    types
-        .get_mut("Configuration")
-        .unwrap()
-        .retain(|section| !["captures", "collection_storage", "partition_by"].contains(&&*section.name));
+    // These are written inside other sections.
+    types.get_mut("Configuration").unwrap().retain(|section| {
+        !["captures", "collection_storage", "partition_by", "fixed_roles"].contains(&&*section.name)
+    });
     let sections = types.get_mut("Configuration").unwrap();
     let of_storage: Vec<_> =
         sections.extract_if(.., |key| ["salvage", "memory_bytes"].contains(&&*key.name)).collect();
     types.get_mut("StorageOptions").unwrap().extend(of_storage);
+    let of_access = types.remove("FixedRoles").unwrap();
+    types.get_mut("AccessOptions").unwrap().extend(of_access);
     let further =
         types.remove("CollectionDefinition").unwrap().into_iter().filter(|part| part.name != "spec");
     types.get_mut("CollectionSpec").unwrap().extend(further);
