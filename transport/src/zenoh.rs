@@ -33,7 +33,7 @@ use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
-use self::workarounds::follower::{Follower, sibling};
+use self::workarounds::follower::{Follower, is_same, replacement, sibling};
 pub use self::workarounds::key_expr::{canonize, intersects};
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
@@ -136,7 +136,7 @@ impl ZenohSession {
             is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
             is_node: Box::new(move |id| {
                 let id = u128::from_le_bytes(id.to_le_bytes());
-                [id, sibling(id)].into_iter().any(|id| id == own || nodes.leader_has(id) == Some(true))
+                [id, sibling(id)].into_iter().any(|id| is_same(id, own) || nodes.leader_has(id) == Some(true))
             }),
         });
     }
@@ -213,6 +213,13 @@ impl ZenohSession {
     /// [`ZenohSession::lead`].
     pub fn follower_id(&self) -> String {
         self.id_of(Follower::Clients)
+    }
+
+    /// Like [`ZenohSession::follower_id`], but different each time. A router must not reuse an id: while any router
+    /// remembers its predecessor, the others ignore its link states as outdated (zenoh, net/protocol/network.rs).
+    pub fn replacement_id(&self) -> String {
+        let follower = Follower::Clients.of(u128::from_le_bytes(self.session.zid().to_le_bytes()));
+        format!("{:x}", replacement(follower, uuid::Uuid::new_v4().as_u128()))
     }
 
     /// Returns the `id` that the second session passed to [`ZenohSession::lead_both`] must have.

@@ -92,7 +92,9 @@ impl<'a> Side<'a> {
         match (Frame::exchange(TransportBody::OpenSyn(syn), &mut self.stream).await?, self.account) {
             (TransportBody::OpenAck(ack), _) if ack.ext_remote_bound.is_none() => Ok(ack),
             (TransportBody::OpenAck(_), _) => Err(refused("gateway.south must be auto on both sides")),
-            (body, Some(_)) if is_rejection(&body) => Err(refused("the login was rejected")),
+            (body, Some(_)) if is_rejection(&body) => {
+                Err(refused("the server rejected the login, or is closing"))
+            }
             _ => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }

@@ -271,6 +271,9 @@ impl ClientPort {
 
     async fn resume(&self, credentials: &Credentials) -> anyhow::Result<Opened> {
         let mut options = self.opener.options(credentials);
+        if options.mode == Mode::Router && !self.opener.config.zenoh.config.contains_key("id") {
+            options.set("id", self.opener.nodes.replacement_id().into());
+        }
         // The connections of the old session may hold one of zenoh's own ports for some seconds.
         let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
         options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));

@@ -16,9 +16,11 @@ pub use self::catalog::{CATALOG, METRICS};
 use self::queue::LogQueue;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
-/// warnings concern expected conditions that the libraries handle, such as a lost vote.
-const NODE_FILTER: &str =
-    "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info";
+/// warnings concern expected conditions that the libraries handle, such as a lost vote. zenoh's routing for peers logs an
+/// error whenever one withdraws a declaration that access control has denied, as each ROS node does many times.
+const NODE_FILTER: &str = "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info,\
+     zenoh::net::routing::hat::peer::token=off,zenoh::net::routing::hat::peer::queries=off,\
+     zenoh::net::routing::hat::peer::pubsub=off,zenoh::net::routing::hat::peer::interests=off";
 /// Commands log nothing: they print their results and errors.
 const COMMAND_FILTER: &str = "off";
 /// Upper bounds of the latency histogram buckets, in seconds.

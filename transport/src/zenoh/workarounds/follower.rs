@@ -29,3 +29,16 @@ impl Follower {
 pub(crate) fn sibling(follower: u128) -> u128 {
     Follower::Dialer.of(Follower::Clients.of(follower))
 }
+
+/// The bits in which the ids of a follower and of its replacements differ.
+const GENERATION: u128 = 0xffff_ffff << 8;
+
+/// Returns an id for a session that replaces a follower.
+pub(crate) fn replacement(follower: u128, random: u128) -> u128 {
+    follower ^ (random & GENERATION)
+}
+
+/// Returns whether two ids belong to one session, or to its replacements.
+pub(crate) fn is_same(one: u128, other: u128) -> bool {
+    (one ^ other) & !GENERATION == 0
+}

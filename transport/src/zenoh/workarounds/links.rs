@@ -35,7 +35,7 @@ use zenoh_transport::{
     TransportEventHandler, TransportMulticastEventHandler, TransportPeer, TransportPeerEventHandler,
 };
 
-use super::follower::Follower;
+use super::follower::{Follower, is_same};
 use super::succession::{self, Succession, Tenure};
 use crate::endpoint;
 use crate::endpoint::LOCAL_PROTOCOL;
@@ -90,6 +90,15 @@ fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, In
     let found = last.iter().find(|(peer, _)| number(peer) == id);
     let (peer, (transport, opened)) = found.filter(|(_, (transport, _))| transport.get_links().is_ok())?;
     Some((*peer, transport.clone(), *opened))
+}
+
+/// Returns the ids of the connected sessions that are `id` or its replacements.
+fn generations(last: &Last, id: u128) -> Vec<u128> {
+    let last = last.lock().unpoisoned();
+    let found = last
+        .iter()
+        .filter(|(peer, (transport, _))| is_same(number(peer), id) && transport.get_links().is_ok());
+    found.map(|(peer, _)| number(peer)).collect()
 }
 
 /// Closes a transport link by link. zenoh's own `close` can block on a stalled link, and deletes a transport a second time
@@ -179,7 +188,7 @@ impl TransportGuard {
     /// session.
     pub(crate) fn leader_has(&self, id: u128) -> Option<bool> {
         let (peers, leader) = self.leader.get()?;
-        Some(leader.upgrade().is_some_and(|leader| leader.is_connected(peers.of(id))))
+        Some(leader.upgrade().is_some_and(|leader| !generations(&leader.last, peers.of(id)).is_empty()))
     }
 
     /// Closes the transport with a peer that the leading session has lost. A transport that has just opened
@@ -384,8 +393,10 @@ impl TransportPeerEventHandler for Watched {
         self.closed.cancel();
         let followers = self.followers.lock().unpoisoned().clone();
         for (peers, followers) in followers {
-            let (last, id) = (self.last.clone(), self.id);
-            followers.lose(peers.of(id), move || standing(&last, id).is_some());
+            for peer in generations(&followers.last, peers.of(self.id)) {
+                let (last, id) = (self.last.clone(), self.id);
+                followers.lose(peer, move || standing(&last, id).is_some());
+            }
         }
     }
 

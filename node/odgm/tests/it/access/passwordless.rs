@@ -199,7 +199,9 @@ async fn endpoints_and_their_roles_change_without_a_restart_despite_an_invalid_o
         std::fs::write(&file, config.to_string()).unwrap();
     };
     write(json!({removed.endpoint(): ["admin"], changed.endpoint(): ["admin"]}), json!({}));
-    let node = block_in_place(|| Node::start_with(Some(&file), &[]));
+    let node = block_in_place(|| Node::start_with(Some(&file), &["zenoh.mode=router"]));
+    let id = async || session(changed.endpoint()).await.info().routers_zid().await.next().unwrap();
+    let first_id = id().await;
     let router = router(&dialed, &[], json!({})).await;
     write(
         json!({removed.endpoint(): ["raeder"], changed.endpoint(): ["reader"], added.endpoint(): ["reader"]}),
@@ -209,6 +211,7 @@ async fn endpoints_and_their_roles_change_without_a_restart_despite_an_invalid_o
     block_in_place(|| {
         odgm_harness::until("the ports have changed", || listens(&added) && !listens(&removed))
     });
+    assert_ne!(id().await, first_id, "other routers would ignore the new session");
     let user = log_in(node.endpoint(), "reader").await;
     for client in [session(changed.endpoint()).await, session(added.endpoint()).await, router, user] {
         until(&client, "odgm/@meta/robots", |answers| !answers.samples.is_empty()).await;
