@@ -19,8 +19,11 @@ use crate::unpoisoned::Unpoisoned;
 
 /// Timeout for connecting, including all handshakes.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest delay between attempts.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest delay between attempts. A router computes its routes at most every 100 ms, and repeats its declarations
+/// only if a computation has seen the connection missing (zenoh, net/routing/hat/router).
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the node with the higher id waits for the other one to dial. Longer than the delay between attempts.
+const YIELD_TIME: Duration = Duration::from_millis(1_500);
 
 /// What is expected at a dialed endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +105,9 @@ impl Outbound {
         if remote.ack.zid == own.zid {
             return Ok(Attempt::Own);
         }
+        if self.remote == Remote::Node && own.zid > remote.ack.zid {
+            tokio::time::sleep(YIELD_TIME).await;
+        }
         if (backend.is_connected)(remote.ack.zid) {
             return Ok(Attempt::Redundant(remote.ack.zid));
         }
@@ -135,6 +141,6 @@ impl Outbound {
 
 /// The delay is random, because two sessions that dial each other at the same moment refuse each other.
 async fn pause() {
-    let jitter = Duration::from_millis(2 * u64::from(uuid::Uuid::new_v4().as_bytes()[0]));
+    let jitter = Duration::from_millis(u64::from(uuid::Uuid::new_v4().as_bytes()[0]));
     tokio::time::sleep(RETRY_INTERVAL + jitter).await;
 }
