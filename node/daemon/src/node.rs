@@ -171,6 +171,7 @@ impl Node {
         let reopening =
             connections::follow(context.member.links.clone(), context.member.liveness.clone(), nodes);
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(reopening));
+        tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(port.clone().follow_routers()));
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));

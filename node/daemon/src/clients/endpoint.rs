@@ -9,6 +9,7 @@
 
 mod declared;
 mod local;
+mod queryables;
 mod refusing;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use odgm_transport::{Error, KeyExpr, Result, Session};
 
 use self::declared::{Declared, Kind, Redeclare, Slot};
 use self::local::{EndpointPublisher, LocalSubscribers};
+use self::queryables::{Queryable, Queryables};
 use self::refusing::RefusingSession;
 pub(crate) use self::refusing::refuse;
 
@@ -44,6 +46,7 @@ pub(crate) struct ClientEndpoint {
     /// The reason why the node left the client network.
     left: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
+    queryables: Queryables,
     local: Arc<LocalSubscribers>,
 }
 
@@ -80,6 +83,7 @@ impl ClientEndpoint {
             delegated: Mutex::default(),
             left: OnceLock::new(),
             refusing: Mutex::default(),
+            queryables: Queryables::default(),
             local: Arc::default(),
         })
     }
@@ -118,6 +122,15 @@ impl ClientEndpoint {
     /// Returns the reason why the node left the client network, if it did.
     pub(crate) fn closed(&self) -> Option<&str> {
         self.left.get().map(String::as_str)
+    }
+
+    /// Sends all queryables to the connected routers again. May block on the network.
+    pub(crate) fn repeat_queryables(&self) {
+        if let Listener::Open(listener) = self.listener()
+            && let Err(error) = self.queryables.repeat(&*listener)
+        {
+            tracing::debug!(%error, "failed to repeat the queryables");
+        }
     }
 
     /// Closes the listener so that it can be replaced. Returns `false` if none was open.
@@ -271,12 +284,14 @@ impl Session for ClientEndpoint {
         complete: bool,
         handler: QueryHandler,
     ) -> Result<Box<dyn Declaration>> {
-        let key = key.clone();
+        let served = key.clone();
         // A handler only decodes and queues a query, or answers it from memory.
         let handler: QueryHandler = Arc::new(move |query| drop(contain(|| handler(guarded(query)))));
-        Ok(Box::new(
-            self.declare(Kind::Other, move |session| session.serve(&key, complete, handler.clone()))?,
-        ))
+        let declared =
+            self.declare(Kind::Other, move |session| session.serve(&served, complete, handler.clone()))?;
+        let slot = Arc::downgrade(&(declared.0.clone() as Arc<dyn Redeclare>));
+        self.queryables.add(Queryable { key: key.clone(), complete, slot });
+        Ok(Box::new(declared))
     }
 
     fn publish(&self, sample: Sample, priority: Priority, congestion: Congestion) -> Result<()> {

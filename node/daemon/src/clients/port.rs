@@ -31,6 +31,8 @@ use crate::process::open_files;
 
 /// How often the configuration and the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a node in router mode checks for new routers.
+const ROUTER_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay between attempts to open the next session.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -200,6 +202,27 @@ impl ClientPort {
             if records.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// In router mode, repeats the queryables whenever another router has connected.
+    pub(crate) async fn follow_routers(self: Arc<Self>) {
+        if self.opener.config.client_session().mode != Mode::Router {
+            return;
+        }
+        let mut known = BTreeSet::new();
+        loop {
+            tokio::time::sleep(ROUTER_INTERVAL).await;
+            let installed = self.installed.lock().await;
+            let Some(opened) = &installed.1 else { continue };
+            let routers: BTreeSet<String> =
+                opened.session.zenoh().info().routers_zid().await.map(|id| id.to_string()).collect();
+            if !routers.is_subset(&known) {
+                let endpoint = self.endpoint.clone();
+                // An error means that the runtime is shutting down.
+                let _ = tokio::task::spawn_blocking(move || endpoint.repeat_queryables()).await;
+            }
+            known = routers;
         }
     }
 
