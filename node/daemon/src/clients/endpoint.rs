@@ -3,12 +3,13 @@
 //!
 //! - The *listener* accepts clients and other nodes. It is replaced when users or roles change, and every
 //!   declaration is then repeated on its successor.
-//! - With access control, the *dialer* logs in at the other nodes, to serve their clients too.
+//! - With access control in peer mode, the *dialer* logs in at the other nodes, to serve their clients too.
 //!
 //! When the node has to leave the client network, both are closed for good.
 
 mod declared;
 mod local;
+mod queryables;
 mod refusing;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use odgm_transport::{Error, KeyExpr, Result, Session};
 
 use self::declared::{Declared, Kind, Redeclare, Slot};
 use self::local::{EndpointPublisher, LocalSubscribers};
+use self::queryables::{Queryable, Queryables};
 use self::refusing::RefusingSession;
 pub(crate) use self::refusing::refuse;
 
@@ -44,6 +46,7 @@ pub(crate) struct ClientEndpoint {
     /// The reason why the node left the client network.
     left: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
+    queryables: Queryables,
     local: Arc<LocalSubscribers>,
 }
 
@@ -80,11 +83,12 @@ impl ClientEndpoint {
             delegated: Mutex::default(),
             left: OnceLock::new(),
             refusing: Mutex::default(),
+            queryables: Queryables::default(),
             local: Arc::default(),
         })
     }
 
-    /// Returns the dialer. Calls and liveliness watches on this endpoint use only the listener.
+    /// Returns the dialer. Calls and liveliness watches on this endpoint use it only for advanced publishers.
     pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
         self.dialer.clone()
     }
@@ -118,6 +122,15 @@ impl ClientEndpoint {
     /// Returns the reason why the node left the client network, if it did.
     pub(crate) fn closed(&self) -> Option<&str> {
         self.left.get().map(String::as_str)
+    }
+
+    /// Sends all queryables to the connected routers again. May block on the network.
+    pub(crate) fn repeat_queryables(&self) {
+        if let Listener::Open(listener) = self.listener()
+            && let Err(error) = self.queryables.repeat(&*listener)
+        {
+            tracing::debug!(%error, "failed to repeat the queryables");
+        }
     }
 
     /// Closes the listener so that it can be replaced. Returns `false` if none was open.
@@ -239,6 +252,12 @@ impl ClientEndpoint {
     }
 }
 
+/// Returns whether a key addresses advanced publishers. They are the only clients that declare tokens and queryables,
+/// and those of other nodes are reached only through the dialer.
+fn is_of_publishers(key: &KeyExpr<'_>) -> bool {
+    key.as_str().contains("/@adv/")
+}
+
 fn closed() -> Error {
     Error::Session("the session is closed".into())
 }
@@ -246,7 +265,12 @@ fn closed() -> Error {
 impl Session for ClientEndpoint {
     fn call(&self, call: Call) -> Result<Replies> {
         match self.listener() {
-            Listener::Open(session) => session.call(call),
+            Listener::Open(session) => match &self.dialer {
+                Some(dialer) if is_of_publishers(&call.key) => {
+                    Ok(session.call(call.clone())?.merge(dialer.call(call)?))
+                }
+                _ => session.call(call),
+            },
             Listener::Replacing => Err(Error::Session("the session is being replaced".into())),
             Listener::Left | Listener::Closed => {
                 Err(self.left.get().cloned().map_or_else(closed, Error::Session))
@@ -260,12 +284,14 @@ impl Session for ClientEndpoint {
         complete: bool,
         handler: QueryHandler,
     ) -> Result<Box<dyn Declaration>> {
-        let key = key.clone();
+        let served = key.clone();
         // A handler only decodes and queues a query, or answers it from memory.
         let handler: QueryHandler = Arc::new(move |query| drop(contain(|| handler(guarded(query)))));
-        Ok(Box::new(
-            self.declare(Kind::Other, move |session| session.serve(&key, complete, handler.clone()))?,
-        ))
+        let declared =
+            self.declare(Kind::Other, move |session| session.serve(&served, complete, handler.clone()))?;
+        let slot = Arc::downgrade(&(declared.0.clone() as Arc<dyn Redeclare>));
+        self.queryables.add(Queryable { key: key.clone(), complete, slot });
+        Ok(Box::new(declared))
     }
 
     fn publish(&self, sample: Sample, priority: Priority, congestion: Congestion) -> Result<()> {
@@ -328,7 +354,9 @@ impl Session for ClientEndpoint {
     }
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
-        Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?))
+        let dialer = self.dialer.as_ref().filter(|_| is_of_publishers(key) && !self.listener().is_final());
+        let on_dialer = dialer.map(|dialer| dialer.watch(key, handler.clone())).transpose()?;
+        Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?.with(on_dialer)))
     }
 
     fn connections(&self) -> usize {
