@@ -21,7 +21,7 @@ COLLECTIONS: list[dict[str, Any]] = [
     {
         "name": "series",
         "partitions": 1,
-        "capture": [{"keys": "0/series/**", "series": "1d"}],
+        "capture": [{"keys": "0/series/*/*/*", "series": "1d"}],
         "limits": {"value_bytes": 50_000},
     },
 ]
@@ -175,6 +175,7 @@ def test_an_outdated_value_is_withdrawn(
             ros("publish", topic, "new", size)
         until(lambda: problems(node).count("has no current value") == 2)
         assert cause in problems(node)
+        assert "has no current message" in node.run("get", "series/series/map", code=1)
     node.kill()
     with running([node]), Ros(robot) as ros:
         for topic in topics:

@@ -4,7 +4,6 @@ mod source;
 
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -129,8 +128,6 @@ impl Call {
 #[derive(Debug)]
 pub struct Replies {
     groups: UnboundedReceiver<Vec<Reply>>,
-    /// The channels of [merged](Replies::merge) calls.
-    merged: Vec<UnboundedReceiver<Vec<Reply>>>,
     /// The remainder of the most recent group.
     came: std::vec::IntoIter<Reply>,
 }
@@ -138,15 +135,7 @@ pub struct Replies {
 impl Replies {
     /// Wraps a channel of reply groups. Groups must not be empty.
     pub(crate) fn new(groups: UnboundedReceiver<Vec<Reply>>) -> Self {
-        Replies { groups, merged: Vec::new(), came: Vec::new().into_iter() }
-    }
-
-    /// Adds the replies of another call. The result ends when both calls have ended.
-    #[must_use]
-    pub fn merge(mut self, other: Replies) -> Self {
-        self.merged.extend(other.merged.into_iter().chain([other.groups]));
-        self.came = Vec::from_iter(self.came.chain(other.came)).into_iter();
-        self
+        Replies { groups, came: Vec::new().into_iter() }
     }
 
     /// Returns the next reply. Cancel-safe.
@@ -154,18 +143,7 @@ impl Replies {
         if let Some(reply) = self.came.next() {
             return Some(reply);
         }
-        let next_group = std::future::poll_fn(|context| {
-            let mut ended = Poll::Ready(None);
-            for groups in std::iter::once(&mut self.groups).chain(&mut self.merged) {
-                match groups.poll_recv(context) {
-                    Poll::Ready(None) => {}
-                    Poll::Pending => ended = Poll::Pending,
-                    group => return group,
-                }
-            }
-            ended
-        });
-        self.came = next_group.await?.into_iter();
+        self.came = self.groups.recv().await?.into_iter();
         self.came.next()
     }
 }

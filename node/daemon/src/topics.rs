@@ -1,6 +1,7 @@
 //! ROS topics for the HTTP port and the command line: finds the key of a topic, and shows its messages as JSON.
 
 use odgm_shard_client::{ClientError, Consistency, Found, GridClient, Listed, Selected};
+use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::refusal::JSON;
 use odgm_shard_protocol::protocol::{Code, Refusal};
@@ -20,6 +21,8 @@ pub struct Topic {
     names: CapturedNames,
     /// The newest message of each key, without its value, newest first.
     newest: Vec<Listed>,
+    /// Whether the newest sample of a series is outdated.
+    is_withdrawn: bool,
 }
 
 impl Topic {
@@ -60,7 +63,15 @@ impl Topic {
             }
         }
         newest.sort_by_key(|listed| std::cmp::Reverse(listed.found.timestamp.map(|at| at.time)));
-        Ok(Topic { name, names: names.clone(), newest })
+        let mut is_withdrawn = false;
+        if let Some(ObjectKey { object, entry: Some(sample) }) =
+            newest.first().filter(|_| names.is_series()).map(|it| &it.key)
+        {
+            let marker =
+                client.find(collection, &series::withdrawal_key(object), Consistency::Strongest).await?;
+            is_withdrawn = marker.is_some_and(|marker| marker.value == sample.as_str());
+        }
+        Ok(Topic { name, names: names.clone(), newest, is_withdrawn })
     }
 
     /// Iterates over the stored keys, the most recently written first. Those of a series are objects.
@@ -76,6 +87,11 @@ impl Topic {
     /// # Errors
     /// `NOT_FOUND` if there is none.
     pub fn newest(&self) -> Result<ObjectKey, Refusal> {
+        if self.is_withdrawn {
+            let message =
+                format!("topic {} has no current message, because its newest was dropped", self.name);
+            return Err(Refusal::new(Code::NotFound, message));
+        }
         self.newest.first().map(|listed| listed.key.clone()).ok_or_else(|| self.empty())
     }
 

@@ -252,12 +252,6 @@ impl ClientEndpoint {
     }
 }
 
-/// Returns whether a key addresses advanced publishers. They are the only clients that declare tokens and queryables,
-/// and those of other nodes are reached only through the dialer.
-fn is_of_publishers(key: &KeyExpr<'_>) -> bool {
-    key.as_str().contains("/@adv/")
-}
-
 fn closed() -> Error {
     Error::Session("the session is closed".into())
 }
@@ -265,12 +259,7 @@ fn closed() -> Error {
 impl Session for ClientEndpoint {
     fn call(&self, call: Call) -> Result<Replies> {
         match self.listener() {
-            Listener::Open(session) => match &self.dialer {
-                Some(dialer) if is_of_publishers(&call.key) => {
-                    Ok(session.call(call.clone())?.merge(dialer.call(call)?))
-                }
-                _ => session.call(call),
-            },
+            Listener::Open(session) => session.call(call),
             Listener::Replacing => Err(Error::Session("the session is being replaced".into())),
             Listener::Left | Listener::Closed => {
                 Err(self.left.get().cloned().map_or_else(closed, Error::Session))
@@ -354,7 +343,16 @@ impl Session for ClientEndpoint {
     }
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
-        let dialer = self.dialer.as_ref().filter(|_| is_of_publishers(key) && !self.listener().is_final());
+        Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?))
+    }
+
+    /// The publishers at other nodes are reached only through the dialer.
+    fn watch_publishers(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: LivenessHandler,
+    ) -> Result<Box<dyn Declaration>> {
+        let dialer = self.dialer.as_ref().filter(|_| !self.listener().is_final());
         let on_dialer = dialer.map(|dialer| dialer.watch(key, handler.clone())).transpose()?;
         Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?.with(on_dialer)))
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::fields::Pointer;
-use crate::object::{EntryName, ObjectKey};
+use crate::object::{EntryName, ObjectId, ObjectKey};
 
 /// How far the time of a sample may be ahead of the clock of the node.
 pub const MAX_AHEAD_MS: u64 = 60_000;
@@ -20,6 +20,11 @@ pub fn time_of(key: &ObjectKey) -> Option<u64> {
     let name = key.entry.as_ref()?.as_str();
     let is_time = name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     u64::from_str_radix(name, 16).ok().filter(|_| is_time)
+}
+
+/// Returns the entry whose value names a sample that is not current, because a newer one could not be stored.
+pub fn withdrawal_key(object: &ObjectId) -> ObjectKey {
+    ObjectKey { object: object.clone(), entry: EntryName::parse("withdrawn").ok() }
 }
 
 /// What the serving replica decided about a sample. From cluster format 7 on, it takes the place of the time to live in

@@ -1,10 +1,11 @@
-//! The keys and attachments of ROS 2 topics, as rmw_zenoh defines them (its `docs/design.md`).
+//! What ROS 2 subscribers expect of a message, as rmw_zenoh defines it (its `docs/design.md`).
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::Value;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ntp::unix_us;
+use crate::ros::TopicKey;
 
 /// Identifies a ROS publisher for its lifetime.
 pub(super) type Gid = [u8; 16];
@@ -34,11 +35,8 @@ impl Attachment {
     }
 }
 
-/// Returns the last name of the topic and the type in `DOMAIN/TOPIC/TYPE/HASH`.
-fn topic(key: &str) -> Option<(&str, &str)> {
-    let mut chunks = key.rsplit('/').skip(1);
-    let kind = chunks.next().filter(|kind| kind.contains("::dds_::"))?;
-    Some((chunks.next()?, kind))
+fn topic(key: &str) -> Option<TopicKey<'_>> {
+    TopicKey::parse(key).filter(|key| key.type_name().is_some())
 }
 
 pub(super) fn is_topic(key: &str) -> bool {
@@ -47,7 +45,9 @@ pub(super) fn is_topic(key: &str) -> bool {
 
 /// Returns whether a message adds to those of other publishers, instead of replacing them.
 pub(super) fn accumulates(key: &str) -> bool {
-    matches!(topic(key), Some(("tf_static", _) | (_, "tf2_msgs::msg::dds_::TFMessage_")))
+    topic(key).is_some_and(|key| {
+        key.topic.ends_with("/tf_static") || key.dds_type == "tf2_msgs::msg::dds_::TFMessage_"
+    })
 }
 
 /// Returns whether a payload begins with the header of CDR, in either byte order.

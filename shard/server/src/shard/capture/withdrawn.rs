@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use odgm_shard_protocol::model::series;
-use odgm_shard_protocol::object::{CollectionName, EntryName, ObjectKey, Value};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_storage::unpoisoned::Unpoisoned;
 
@@ -19,7 +19,6 @@ use crate::state::{Change, ChangeKind, ObjectView, Step};
 
 /// Maximum number of keys that a replica remembers.
 const MAX_KEYS: usize = 1 << 16;
-const MARKER: &str = "withdrawn";
 
 /// The withdrawn keys of a collection on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +64,7 @@ impl Withdrawn {
         for change in changes {
             if !keys.is_empty() && change.kind != ChangeKind::Delete {
                 let key = held_key(&change.key);
-                if key == change.key || change.key != marker(&key) {
+                if key == change.key || change.key != series::withdrawal_key(&key.object) {
                     keys.remove(&key);
                 }
             }
@@ -88,13 +87,9 @@ impl Withdrawn {
     }
 }
 
-fn marker(key: &ObjectKey) -> ObjectKey {
-    ObjectKey { object: key.object.clone(), entry: EntryName::parse(MARKER).ok() }
-}
-
 /// Returns whether the newest sample of a series is marked as outdated. `now` is NTP64.
 pub(super) fn is_marked(view: &ObjectView, key: &ObjectKey, now: u64) -> Result<bool> {
-    let Some(marker) = view.get(&marker(key))? else { return Ok(false) };
+    let Some(marker) = view.get(&series::withdrawal_key(&key.object))? else { return Ok(false) };
     Ok(newest_time(view, key, now)?.is_some_and(|time| marker.value.payload == series::name(time).as_str()))
 }
 
@@ -117,6 +112,6 @@ pub(super) fn withdrawal(
     };
     let Some(time) = newest_time(view, key, now)? else { return Ok(None) };
     let value = Value { payload: series::name(time).as_str().to_owned().into(), ..Value::default() };
-    let put = Step::Put { key: marker(key), value, ttl_ms: Some(millis(retention)) };
+    let put = Step::Put { key: series::withdrawal_key(&key.object), value, ttl_ms: Some(millis(retention)) };
     Ok((!is_marked(view, key, now)?).then_some(put))
 }
