@@ -1,6 +1,6 @@
 """A stand-in for a ROS 2 process, with the session settings, keys and attachments that rmw_zenoh has by default.
 
-The arguments are `router` or `peer`, and further zenoh settings as JSON. Each line of the input is a command as a JSON
+The arguments are the zenoh mode and further zenoh settings as JSON. Each line of the input is a command as a JSON
 list, and gets one line of JSON in reply. All topics are reliable and transient_local, and their type is a string.
 """
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import odgm
 import pytest
-from nodes import Node, prepare_cluster, running, until
+from nodes import Node, free_port, prepare_cluster, running, until
 from ros_stand_in import key_of, serialize, text_of
 
 ROUTER = "tcp/10.77.0.2:7447"
@@ -162,6 +162,38 @@ def test_a_new_leader_recovers_a_sample_of_the_election(robot: list[str], tmp_pa
         leader.kill()
         store(survivor, ros, "latched/map", "new", LOST)
         assert all_stored(survivor, "latched/map") == ["old", "new"]
+
+
+def test_a_new_router_reaches_a_partition_whose_leader_has_changed(robot: list[str], tmp_path: Path) -> None:
+    with running(joined(prepare_cluster(tmp_path))) as nodes, Ros(robot) as ros:
+        store(nodes[0], ros, "latched/map", "floor1")
+        serving = nodes[0].run("meta", "latched")["shards"][0]["serving"]
+        leader, *others = sorted(nodes, key=lambda node: node.name != serving)
+        assert leader.stop() == 0
+        with Ros([], "router", connect={"endpoints": [node.endpoint for node in others]}):
+            with odgm.connect("tcp/127.0.0.1:7447") as grid:
+                until(lambda: any(reply.ok for reply in grid.session.get("odgm/latched/**")))
+
+
+@pytest.mark.parametrize("mode", ["router", "peer"])
+def test_a_role_without_a_password_allows_recovery(robot: list[str], tmp_path: Path, mode: str) -> None:
+    nodes, secret = prepare_cluster(tmp_path, *COLLECTIONS), tmp_path / "secret"
+    secret.write_text(os.urandom(32).hex())
+    secret.chmod(0o600)
+    roles = {"ros": [{"collections": ["latched"], "allow": ["read", "write", "events"]}]}
+    for node in nodes:
+        node.endpoint = f"tcp/127.0.0.1:{free_port()}"
+        node.config["cluster"]["secret_file"] = str(secret)
+        node.config["zenoh"]["mode"] = mode
+        routers = {ROUTER: ["ros"]} if mode == "router" else {}
+        node.config["access"] = {"roles": roles, "listeners": {node.endpoint: ["ros"]}, "routers": routers}
+    with running(nodes):
+        for node in nodes:
+            direct = {"connect": {"endpoints": [node.endpoint]}, "listen": {"endpoints": []}} | losing("put")
+            with Ros(robot, **losing("put")) if mode == "router" else Ros([], "client", **direct) as ros:
+                store(node, ros, "latched/map", "first", LOST)
+                store(node, ros, "latched/map", node.name, LOST)
+                assert ros("history", "latched/map", 10) == [node.name]
 
 
 @pytest.mark.parametrize(("size", "dropped", "cause"), [(OVERSIZED, [], "too large"), (LOST, ["reply"], "network")])

@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::Wait;
 use zenoh::config::WhatAmI;
@@ -254,6 +254,11 @@ impl ZenohSession {
     /// Only the first call has an effect.
     pub fn hold_peers_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
         self.links.hold_while(condition);
+    }
+
+    /// Notifies whenever a router connects. Only the first call has an effect.
+    pub fn notify_of_routers(&self, connected: Arc<Notify>) {
+        self.links.new_router.get_or_init(|| connected);
     }
 
     /// Releases the [held](ZenohSession::hold_peers_while) connections if the condition has become false.

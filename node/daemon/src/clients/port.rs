@@ -19,7 +19,7 @@ use odgm_transport::session::Declaration;
 use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::credentials::Credentials;
 use self::endpoints::Endpoints;
@@ -31,8 +31,8 @@ use crate::process::open_files;
 
 /// How often the configuration and the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// How often a node in router mode checks for new routers.
-const ROUTER_INTERVAL: Duration = Duration::from_millis(250);
+/// Routers that connect within this time share one repetition of the queryables.
+const ROUTER_DELAY: Duration = Duration::from_millis(250);
 /// Delay between attempts to open the next session.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,6 +63,7 @@ struct Opener {
     gateway: Option<Gateway>,
     /// The captured keys that the rules of the next session cover.
     captured: Mutex<CapturedKeys>,
+    new_router: Arc<Notify>,
 }
 
 /// A session and the resources that must live as long as it is open.
@@ -83,8 +84,14 @@ impl ClientPort {
         let tls = ServerTls::read(&config.client_session_with(config.fixed_roles.listeners.keys()))?;
         let credentials = Credentials { access, tls };
         let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
-        let mut opener =
-            Opener { config: config.clone(), nodes, files: Default::default(), gateway: None, captured };
+        let mut opener = Opener {
+            config: config.clone(),
+            nodes,
+            files: Default::default(),
+            gateway: None,
+            captured,
+            new_router: Arc::default(),
+        };
         let options = opener.options(&credentials);
         let is_relayed = !config.fixed_roles.listeners.is_empty()
             || options.unrelayed_endpoints().0.len() < options.listen.len();
@@ -210,19 +217,13 @@ impl ClientPort {
         if self.opener.config.client_session().mode != Mode::Router {
             return;
         }
-        let mut known = BTreeSet::new();
         loop {
-            tokio::time::sleep(ROUTER_INTERVAL).await;
-            let installed = self.installed.lock().await;
-            let Some(opened) = &installed.1 else { continue };
-            let routers: BTreeSet<String> =
-                opened.session.zenoh().info().routers_zid().await.map(|id| id.to_string()).collect();
-            if !routers.is_subset(&known) {
-                let endpoint = self.endpoint.clone();
-                // An error means that the runtime is shutting down.
-                let _ = tokio::task::spawn_blocking(move || endpoint.repeat_queryables()).await;
-            }
-            known = routers;
+            self.opener.new_router.notified().await;
+            tokio::time::sleep(ROUTER_DELAY).await;
+            let _not_replaced = self.installed.lock().await;
+            let endpoint = self.endpoint.clone();
+            // An error means that the runtime is shutting down.
+            let _ = tokio::task::spawn_blocking(move || endpoint.repeat_queryables()).await;
         }
     }
 
@@ -343,6 +344,7 @@ impl Opener {
         let captured = self.captured.lock().unpoisoned().clone();
         let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
         let session = ZenohSession::open_detached(&options, "client").await?;
+        session.notify_of_routers(self.new_router.clone());
         match access {
             Some(_) if self.gateway_to_nodes().is_none() => self.nodes.lead_both(&session, None),
             _ => self.nodes.lead(&session),

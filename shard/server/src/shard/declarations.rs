@@ -149,6 +149,11 @@ impl KeyDeclarations {
         // Set before the first command is accepted, so that every acknowledged change has an event.
         self.events.set_serving(serves);
         let was_serving = !declared.serving.is_empty();
+        // The cache goes first. A zenoh 1.10 router panics if a key that it never received is withdrawn while it knows a
+        // longer one (`res_hat` in net/routing/hat/router).
+        if !serves {
+            undeclare::<R>(&mut declared.serving).await;
+        }
         let sets: [(_, _, fn(&Self) -> _); 4] = [
             (&mut declared.answering, wanted != DeclaredKeys::None, Self::declare_answering),
             (&mut declared.samples, serves || wanted == DeclaredKeys::Standby, Self::declare_samples),

@@ -80,6 +80,8 @@ pub(crate) struct TransportGuard {
     holds: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Wakes the held transports.
     released: Notify,
+    /// Notified of each new transport with a router.
+    pub(crate) new_router: OnceLock<Arc<Notify>>,
 }
 
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
@@ -246,6 +248,7 @@ impl TransportEventHandler for TransportGuard {
         let mut last = self.last.lock().unpoisoned();
         last.retain(|_, (transport, _)| transport.get_links().is_ok());
         last.insert(peer.zid, (transport, watched.opened));
+        self.new_router.get().filter(|_| peer.whatami == WhatAmI::Router).inspect(|it| it.notify_one());
         Ok(Arc::new(watched))
     }
 

@@ -187,7 +187,7 @@ impl CaptureRouter {
         let _watch = (self.session.watch_publishers(&caches, announce))
             .inspect_err(|error| tracing::warn!(%keys, %error, "failed to watch for advanced publishers"))
             .ok();
-        Ok(Subscription { route, tokens, _watch, _declared: [samples, heartbeats] })
+        Ok(Subscription { route, tokens, _watch, _declared: [heartbeats, samples] })
     }
 }
 

@@ -193,7 +193,8 @@ impl<R: Runtime> CaptureTask<R> {
         let former = std::mem::take(&mut self.queryables);
         let (handler, session, inbox) = (self.handler.clone(), self.session.clone(), self.inbox.clone());
         let declared = R::blocking_on_network(move || {
-            drop(former);
+            // The caches go first, as in `declarations.rs`.
+            former.1.into_iter().rev().for_each(drop);
             let serve = |capture: &Arc<Capture>, keys: &KeyExpr<'static>| {
                 let (handler, inbox, served) = (handler.clone(), inbox.clone(), capture.clone());
                 // Not complete: each partition has only some of the keys.
