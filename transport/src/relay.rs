@@ -19,6 +19,7 @@ mod certificate;
 mod connect;
 mod copy;
 mod datagrams;
+mod early_tokens;
 mod failures;
 mod gateway;
 mod handshake;

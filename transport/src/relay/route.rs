@@ -50,13 +50,14 @@ impl Route {
         Some(Route { protocol, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
     }
 
-    /// Returns the route of a listen endpoint, if the relay serves it. With access control, the relay also
-    /// serves plain TCP.
+    /// Returns the route of a listen endpoint, if the relay serves it. It serves plain TCP only for access
+    /// control, and for the [tokens of a router's peers](super::early_tokens).
     pub(crate) fn listened(options: &SessionOptions, endpoint: &str) -> Option<Route> {
-        let has_access_control = !options.identities.is_empty();
-        let route = Route::parse(endpoint).filter(|_| is_relayed(options))?;
-        (route.protocol.is_encrypted() || route.protocol == Protocol::Tcp && has_access_control)
-            .then_some(route)
+        Route::parse(endpoint).filter(|route| match route.protocol {
+            Protocol::Udp => false,
+            Protocol::Tcp if options.identities.is_empty() => is_plain_router(options),
+            Protocol::Tcp | Protocol::Tls | Protocol::Quic => is_relayed(options),
+        })
     }
 
     /// Returns the route of a connect endpoint, if the relay dials it.
@@ -110,6 +111,15 @@ fn is_relayed(options: &SessionOptions) -> bool {
     !sections.any(|(_, section)| selects_links(section)) && (has_access_control || !gossip || !is_in_mesh)
 }
 
+/// Returns whether a session is a router that others do not have to discover, and that treats all links alike.
+fn is_plain_router(options: &SessionOptions) -> bool {
+    let settings = options.settings();
+    options.mode == Mode::Router
+        && settings.flag("scouting/multicast/enabled") != Some(true)
+        && settings.get("scouting/gossip/autoconnect").is_none()
+        && !settings.tree().values().any(selects_links)
+}
+
 fn selects_links(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(key, value)| {
@@ -149,6 +159,7 @@ mod tests {
             options
         };
         let guarded = SessionOptions { identities: vec![NodeIdentity::derive(b"a")], ..mesh.clone() };
+        let router = SessionOptions { mode: Mode::Router, ..mesh.clone() };
         let rules = || json!({"subjects": [{"cert_common_names": ["a"]}]});
         for (options, endpoint, is_relayed) in [
             (alone.clone(), "tls/a:1", true),
@@ -156,6 +167,8 @@ mod tests {
             (alone.clone(), "quic/a:1?multistream=1", false),
             (alone.clone(), "tls/a:1#iface=lo", false),
             (alone.clone(), "tcp/a:1", false),
+            (router.clone(), "tcp/a:1", true),
+            (with(&router, "scouting/multicast/enabled", json!(true)), "tcp/a:1", false),
             (with(&alone, "access_control", rules()), "tls/a:1", false),
             (SessionOptions { is_dialed: true, ..alone.clone() }, "tls/a:1", true),
             (mesh.clone(), "tls/a:1", false),

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use zenoh_protocol::transport::TransportBody;
 
 use super::Shared;
+use crate::options::Mode;
 use crate::relay::account::Account;
 use crate::relay::datagrams::DatagramListener;
 use crate::relay::handshake::{self, Frame, Outcome};
@@ -19,7 +20,7 @@ use crate::relay::pending::Slot;
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::{Protocol, Route};
 use crate::relay::stream::{self, Stream};
-use crate::relay::{certificate, settings};
+use crate::relay::{certificate, early_tokens, settings};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -140,11 +141,20 @@ impl Listener {
         let serving = async move {
             let opening = Box::pin(async {
                 let (mut remote, chain) = accepted.await?;
-                let local = this.open(&mut remote, &chain, address).await?;
-                io::Result::Ok((remote, local, certificate::expiry(&chain)))
+                let init = Frame::read(&mut remote).await?;
+                let is_router = this.shared.options.read().unpoisoned().mode == Mode::Router;
+                let has_early_tokens = is_router && early_tokens::may_send(&init);
+                let local = this.open(init, &mut remote, &chain, address).await?;
+                io::Result::Ok((remote, local, certificate::expiry(&chain), has_early_tokens))
             });
             match slot.run(opening).await {
-                Some(Ok((remote, local, expiry))) => this.shared.copy(remote, local, expiry).await,
+                Some(Ok((remote, local, expiry, has_early_tokens))) => {
+                    let copy = |remote| this.shared.copy(remote, local, expiry);
+                    match has_early_tokens {
+                        true => Box::pin(early_tokens::corrected(remote, copy)).await,
+                        false => copy(remote).await,
+                    }
+                }
                 Some(Err(error)) => match TlsFailure::of(&error) {
                     Some(failure) => this.shared.failures.handshake(address, failure.for_server()),
                     None => tracing::debug!(%address, %error, "connection closed during handshake"),
@@ -155,15 +165,14 @@ impl Listener {
         self.shared.connections.spawn(self.shared.closed.clone().run_until_cancelled_owned(serving));
     }
 
-    /// Forwards the zenoh handshake to the session. A connection that sends nothing never reaches the
-    /// session.
+    /// Forwards the zenoh handshake that begins with `init` to the session.
     async fn open(
         &self,
+        init: Frame,
         remote: &mut Stream,
         chain: &[CertificateDer<'_>],
         address: SocketAddr,
     ) -> io::Result<UnixStream> {
-        let init = Frame::read(remote).await?;
         let backend = self.shared.backend().await?;
         let failures = &self.shared.failures;
         let suffix = match &self.name {
