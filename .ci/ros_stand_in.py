@@ -38,6 +38,7 @@ def settings(mode: str) -> dict[str, Any]:
         "connect": {"endpoints": [] if is_router else ["tcp/localhost:7447"]},
         "listen": {"endpoints": ["tcp/0.0.0.0:7447" if is_router else "tcp/localhost:0"]},
         "scouting": {"multicast": {"enabled": False}, "gossip": gossip},
+        "routing": {"router": {"peers_failover_brokering": False}},
         "timestamping": {"enabled": True},
         "transport": {"link": {"tx": {"lease": 60_000, "keep_alive": 2}}, "shared_memory": {"enabled": False}},
     }

@@ -1,4 +1,7 @@
-"""Captures beside stand-ins for ROS 2 on another machine. Run it as root, in a new network namespace, which is the site."""
+"""Captures beside stand-ins for ROS 2 on another machine.
+
+Run it as root in a new network namespace, which is the site. ROS_ZENOH is a folder with the eclipse-zenoh of ROS.
+"""
 
 import contextlib
 import json
@@ -16,12 +19,13 @@ from nodes import Node, free_port, prepare_cluster, running, until
 from ros_stand_in import key_of, serialize, text_of
 
 ROUTER = "tcp/10.77.0.2:7447"
+SERIES = "events", "updated", "map", "map_metadata", "tf_static"
 COLLECTIONS: list[dict[str, Any]] = [
     {"name": "latched", "partitions": 1, "capture": [{"keys": "0/latched/**"}], "limits": {"value_bytes": 50_000}},
     {
         "name": "series",
         "partitions": 1,
-        "capture": [{"keys": "0/series/*/*/*", "series": "1d"}],
+        "capture": [{"keys": f"0/series/{topic}/*/*", "series": "1d"} for topic in SERIES],
         "limits": {"value_bytes": 50_000},
     },
 ]
@@ -40,7 +44,8 @@ class Ros(contextlib.ExitStack):
     def __init__(self, machine: list[str], mode: str = "peer", **settings: Any) -> None:
         super().__init__()
         program = [sys.executable, str(Path(__file__).with_name("ros_stand_in.py")), mode, json.dumps(settings)]
-        self.process = subprocess.Popen([*machine, *program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        command = [*machine, "env", f"PYTHONPATH={os.environ['ROS_ZENOH']}", *program]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.callback(self.enter_context(self.process).kill)
         assert self.process.stdout and self.process.stdout.readline()
 
@@ -73,6 +78,12 @@ def joined(nodes: list[Node], mode: str = "router") -> list[Node]:
     return nodes
 
 
+def as_router(node: Node) -> Node:
+    node.endpoint = "tcp/127.0.0.1:7447"
+    node.config |= {"zenoh": {"mode": "router"}, "collections": COLLECTIONS}
+    return node
+
+
 @pytest.fixture
 def node(robot: list[str], tmp_path: Path) -> Iterator[Node]:
     with running(joined([Node(tmp_path)])) as [started]:
@@ -89,9 +100,13 @@ def all_stored(node: Node, topic: str) -> list[str]:
     return stored(node, topic, "?_time=[..]")
 
 
+def wait_for(node: Node, topic: str, text: str) -> None:
+    until(lambda: stored(node, topic) == [text])
+
+
 def store(node: Node, ros: Ros, topic: str, text: str, *options: int) -> None:
     ros("publish", topic, text, *options)
-    until(lambda: stored(node, topic) == [text])
+    wait_for(node, topic, text)
 
 
 def problems(node: Node) -> str:
@@ -118,15 +133,35 @@ def test_a_capturing_peer_of_a_router_is_a_problem(robot: list[str], tmp_path: P
 
 
 def test_a_node_replaces_the_router(robot: list[str], tmp_path: Path) -> None:
-    node = Node(tmp_path)
-    node.endpoint = "tcp/127.0.0.1:7447"
-    node.config |= {"zenoh": {"mode": "router"}, "collections": COLLECTIONS}
+    node = as_router(Node(tmp_path))
     with running([node]), Ros([]) as talker, Ros([]) as listener:
         talker("publish", "chatter", "direct")
         until(lambda: listener("history", "chatter") == ["direct"])
         store(node, talker, "latched/map", "floor1")
         talker.close()
         until(lambda: listener("history", "latched/map") == ["floor1"])
+
+
+def test_the_node_learns_of_publishers_that_started_before_it(robot: list[str], tmp_path: Path) -> None:
+    node = as_router(Node(tmp_path))
+    with Ros([]) as ros:
+        for text in "at boot", "during a restart":
+            ros("publish", "latched/map", text)
+            with running([node]):
+                wait_for(node, "latched/map", text)
+
+
+def test_a_robot_that_was_offline_does_not_bring_an_older_map_back(robot: list[str], node: Node) -> None:
+    with Ros([]) as offline:
+        offline("publish", "latched/map", "old")
+        with Ros(robot) as other:
+            store(node, other, "latched/map", "new")
+        offline("publish", "latched/offline", "connected")
+        node.kill()
+        with running([as_router(node)]):
+            wait_for(node, "latched/offline", "connected")
+            store(node, offline, "latched/offline", "afterwards")
+            assert all_stored(node, "latched/map") == ["new"]
 
 
 def test_a_series_fills_its_gaps(robot: list[str], node: Node) -> None:
@@ -170,9 +205,9 @@ def test_a_new_router_reaches_a_partition_whose_leader_has_changed(robot: list[s
         serving = nodes[0].run("meta", "latched")["shards"][0]["serving"]
         leader, *others = sorted(nodes, key=lambda node: node.name != serving)
         assert leader.stop() == 0
-        with Ros([], "router", connect={"endpoints": [node.endpoint for node in others]}):
-            with odgm.connect("tcp/127.0.0.1:7447") as grid:
-                until(lambda: any(reply.ok for reply in grid.session.get("odgm/latched/**")))
+        connect = {"endpoints": [node.endpoint for node in others]}
+        with Ros([], "router", connect=connect), odgm.connect("tcp/127.0.0.1:7447") as grid:
+            until(lambda: any(reply.ok for reply in grid.session.get("odgm/latched/**")))
 
 
 @pytest.mark.parametrize("mode", ["router", "peer"])
@@ -217,6 +252,34 @@ def test_an_outdated_value_is_withdrawn(
             store(node, ros, topic, "newer")
 
 
+def test_an_older_sample_that_is_too_large_withdraws_nothing(robot: list[str], node: Node) -> None:
+    topics = "latched/map", "series/map"
+    with Ros(robot) as ros:
+        with Ros(robot) as other:
+            for topic in topics:
+                ros("publish", topic, "old", OVERSIZED)
+            until(lambda: problems(node).count("too large") == 2)
+            for topic in topics:
+                store(node, other, topic, "new")
+        node.kill()
+        with running([node]):
+            for topic in topics:
+                store(node, ros, f"{topic}_metadata", "connected")
+            until(lambda: "too large" in problems(node))
+            assert [stored(node, topic) for topic in topics] == [["new"], ["new"]]
+
+
+def test_a_publisher_whose_clock_is_behind_is_recovered(robot: list[str], node: Node) -> None:
+    with Ros(robot) as other:
+        store(node, other, "latched/map", "old")
+    node.kill()
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
+    with Ros(["env", f"LD_PRELOAD={library}", "FAKETIME=-1h", "DONT_FAKE_MONOTONIC=1"]) as ros:
+        ros("publish", "latched/map", "new")
+        with running([as_router(node)]):
+            wait_for(node, "latched/map", "new")
+
+
 def test_a_higher_limit_brings_a_withdrawn_value_back(robot: list[str], node: Node, tmp_path: Path) -> None:
     with Ros(robot) as ros:
         store(node, ros, "latched/map", "old")
@@ -251,3 +314,6 @@ def test_a_live_publisher_hides_no_frames_of_others(robot: list[str], node: Node
         node.kill()
         with running([node]):
             until(lambda: live("history", "series/tf_static", 3) == ["camera", "wheel4"])
+            live.close()
+            with Ros(robot) as late:
+                until(lambda: late("history", "series/tf_static", 3) == ["camera", "wheel3", "wheel4"])

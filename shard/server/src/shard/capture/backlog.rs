@@ -281,12 +281,12 @@ impl Backlog {
         places.into_iter().filter_map(take).collect()
     }
 
-    /// Returns the key of a sample, unless a later sample of that key is in flight too.
-    pub(super) fn key_if_last(&self, number: Number) -> Option<ObjectKey> {
-        let key = &self.samples.get(number).filter(|sample| !sample.is_expanded())?.key;
+    /// Returns the key of a sample and its time in a series, unless a later sample of that key is in flight too.
+    pub(super) fn key_if_last(&self, number: Number) -> Option<(ObjectKey, Option<u64>)> {
+        let HeldSample { key, time, .. } = self.samples.get(number).filter(|sample| !sample.is_expanded())?;
         let held = &self.keys.get(key)?.held;
         let next = held.get(held.partition_point(|other| *other <= number));
-        next.is_none_or(|next| self.samples.due(*next).is_some()).then(|| key.clone())
+        next.is_none_or(|next| self.samples.due(*next).is_some()).then(|| (key.clone(), *time))
     }
 
     /// Releases a sample that was stored or rejected.

@@ -20,6 +20,21 @@ use crate::state::{ChangeKind, ObjectView};
 /// Number of stored samples of a series, beyond the number of cached ones, that are compared by value.
 const COMPARED_SAMPLES: usize = 16;
 
+/// Whether a cached sample is to be stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    New,
+    Old,
+    /// Its timestamp precedes this commit time, NTP64, but the clock of its publisher may be behind.
+    NewIfAfter(u64),
+}
+
+impl From<bool> for Verdict {
+    fn from(is_new: bool) -> Self {
+        if is_new { Verdict::New } else { Verdict::Old }
+    }
+}
+
 /// What is known about a key of an ordinary capture. Times are NTP64.
 #[derive(Debug, Default)]
 struct Past {
@@ -35,49 +50,46 @@ struct Past {
 }
 
 impl Past {
-    fn lacks(&self, sample: &Published) -> bool {
+    fn judge(&self, sample: &Published) -> Verdict {
         if sample.value == self.value {
-            return false;
+            return Verdict::Old;
         }
         let [own, stored] = [&sample.value, &self.value].map(|it| it.as_ref().and_then(Attachment::of));
         let time = sample.time.filter(|time| !is_unset(*time));
+        let since = self.changed.unwrap_or(self.expired_until);
+        let by_time = if time > Some(since) { Verdict::New } else { Verdict::NewIfAfter(since) };
         if self.history.contains(&fingerprint(sample.value.as_ref())) {
             // Only a ROS message cannot repeat an earlier value.
-            return own.is_none() && time > self.changed;
+            return if own.is_none() && sample.time.is_some() { by_time } else { Verdict::Old };
         }
         match (own, stored, time) {
-            (Some(own), Some(stored), _) if own.gid == stored.gid => own.sequence > stored.sequence,
-            (.., None) => true,
-            // A command wrote the value, which a robot that was offline must not replace by an older message.
-            (Some(_), None, _) if self.value.is_some() => time > self.changed,
-            (.., Some(time)) if time > self.unknown_until => true,
-            (Some(own), Some(stored), _) => own.unix_ns > stored.unix_ns,
-            (.., Some(time)) => time > self.changed.unwrap_or(self.expired_until),
+            (Some(own), Some(stored), _) if own.gid == stored.gid => (own.sequence > stored.sequence).into(),
+            (.., None) => Verdict::New,
+            (Some(own), Some(stored), _) if own.unix_ns > stored.unix_ns => Verdict::New,
+            // A robot that was offline must not replace the value of another writer by an older message.
+            (Some(_), ..) if self.value.is_some() => by_time,
+            (.., Some(time)) if time > self.unknown_until => Verdict::New,
+            _ => by_time,
         }
     }
 }
 
-/// Returns which of a key's cached samples, oldest first, are new. Blocks on disk I/O. `now` is NTP64.
-pub(super) fn new_samples(
+/// Judges the cached samples of a key, which are ordered oldest first. Blocks on disk I/O. `now` is NTP64.
+pub(super) fn judge(
     view: &ObjectView,
     capture: &Capture,
     key: &ObjectKey,
     samples: &[Published],
     now: u64,
-) -> Result<Vec<bool>> {
+) -> Result<Vec<Verdict>> {
     if capture.series.is_some() {
-        return new_in_series(view, key, samples);
+        return Ok(new_in_series(view, key, samples)?.into_iter().map(Verdict::from).collect());
     }
     let (value, changed) = view.get(key)?.map(|record| (record.value, record.time)).unzip();
-    // Of several publishers, those that precede the stored sample are outdated.
-    let current = samples.iter().rposition(|sample| sample.value == value);
-    let is_outdated = |at, sample: &Published| {
-        Some(at) == current || (Some(at) < current && sample.time.is_some_and(|time| !is_unset(time)))
-    };
-    let mut is_new: Vec<_> = samples.iter().enumerate().map(|(at, it)| !is_outdated(at, it)).collect();
-    if !is_new.contains(&true) {
-        return Ok(is_new);
+    if samples.iter().all(|sample| sample.value == value) {
+        return Ok(vec![Verdict::Old; samples.len()]);
     }
+    let current = samples.iter().rposition(|sample| sample.value == value).zip(changed);
     let expired_until = capture.ttl.map_or(0, |ttl| now.saturating_sub(ntp64(ttl)));
     let mut past = Past { value, changed, expired_until, ..Past::default() };
     past.unknown_until = if view.revision() == 0 { 0 } else { u64::MAX };
@@ -90,8 +102,12 @@ pub(super) fn new_samples(
             past.changed = past.changed.max(Some(change.time));
         }
     }
-    is_new.iter_mut().zip(samples).for_each(|(is_new, sample)| *is_new &= past.lacks(sample));
-    Ok(is_new)
+    let verdict = |(at, sample)| match (past.judge(sample), current) {
+        // By its timestamp, it precedes the stored sample of another publisher.
+        (Verdict::New, Some((stored, changed))) if at < stored => Verdict::NewIfAfter(changed),
+        (verdict, _) => verdict,
+    };
+    Ok(samples.iter().enumerate().map(verdict).collect())
 }
 
 fn new_in_series(view: &ObjectView, key: &ObjectKey, samples: &[Published]) -> Result<Vec<bool>> {
@@ -129,6 +145,7 @@ fn new_in_series(view: &ObjectView, key: &ObjectKey, samples: &[Published]) -> R
 
 #[cfg(test)]
 mod tests {
+    use super::Verdict::{New, NewIfAfter, Old};
     use super::*;
 
     const fn day(number: u64) -> u64 {
@@ -148,35 +165,28 @@ mod tests {
     fn a_cached_sample_is_new_unless_it_was_stored_or_replaced() {
         // The key last changed on day 1000.
         let (whole, none) = (0, u64::MAX);
+        let by_age = NewIfAfter(day(1000));
         let cases = [
-            ("stored", message(1, 1, 0), 2000, message(1, 1, 0), None, whole, false),
-            (
-                "replaced, clock ahead",
-                message(1, 1, 9),
-                2000,
-                message(2, 1, 0),
-                message(1, 1, 9),
-                whole,
-                false,
-            ),
-            ("deleted, clock not set", message(1, 1, 0), 0, None, message(1, 1, 0), whole, false),
-            ("unseen, clock behind", message(1, 1, 0), 900, message(2, 1, 9), None, whole, true),
-            ("unseen, clock not set", message(1, 1, 0), 0, message(2, 1, 9), None, none, true),
-            ("next of its publisher", message(1, 2, 0), 900, message(1, 1, 9), None, none, true),
-            ("older, no history", message(1, 1, 0), 900, message(2, 1, 9), None, none, false),
-            ("newer, no history", message(1, 1, 9), 900, message(2, 1, 0), None, none, true),
-            ("before a command", message(1, 1, 0), 900, text("map"), None, whole, false),
-            ("after a command", message(1, 1, 0), 1001, text("map"), None, none, true),
-            ("repeated", text("on"), 1001, text("off"), text("on"), whole, true),
-            ("not repeated", text("on"), 999, text("off"), text("on"), whole, false),
-            ("replaced, no history", text("on"), 999, text("off"), None, none, false),
+            ("stored", message(1, 1, 0), 2000, message(1, 1, 0), None, whole, Old),
+            ("replaced, clock ahead", message(1, 1, 9), 2000, message(2, 1, 0), message(1, 1, 9), whole, Old),
+            ("deleted, clock not set", message(1, 1, 0), 0, None, message(1, 1, 0), whole, Old),
+            ("unseen, clock behind", message(1, 1, 0), 900, message(2, 1, 9), None, whole, by_age),
+            ("unseen, clock not set", message(1, 1, 0), 0, message(2, 1, 9), None, none, New),
+            ("next of its publisher", message(1, 2, 0), 900, message(1, 1, 9), None, none, New),
+            ("older, no history", message(1, 1, 0), 900, message(2, 1, 9), None, none, by_age),
+            ("newer, no history", message(1, 1, 9), 900, message(2, 1, 0), None, none, New),
+            ("before a command", message(1, 1, 0), 900, text("map"), None, whole, by_age),
+            ("after a command", message(1, 1, 0), 1001, text("map"), None, none, New),
+            ("repeated", text("on"), 1001, text("off"), text("on"), whole, New),
+            ("not repeated", text("on"), 999, text("off"), text("on"), whole, by_age),
+            ("replaced, no history", text("on"), 999, text("off"), None, none, by_age),
         ];
-        for (case, cached, published, value, earlier, unknown_until, is_new) in cases {
+        for (case, cached, published, value, earlier, unknown_until, verdict) in cases {
             let history = earlier.iter().map(|value| fingerprint(Some(value))).collect();
             let past = Past { value, changed: Some(day(1000)), history, unknown_until, expired_until: 0 };
             let sample =
                 Published { publisher: None, number: None, value: cached, time: Some(day(published)) };
-            assert_eq!(past.lacks(&sample), is_new, "{case}");
+            assert_eq!(past.judge(&sample), verdict, "{case}");
         }
     }
 }

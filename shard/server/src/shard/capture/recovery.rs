@@ -8,16 +8,18 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::series::MAX_AHEAD_MS;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::session::{Call, Sample, Source};
+use odgm_transport::session::{Call, PublisherId, Sample, Source};
 use odgm_transport::{KeyExpr, Session};
 use tokio::sync::oneshot;
 
 use super::inbox::{CaptureInbox, writing_role};
-use super::known::new_samples;
+use super::known::{Verdict, judge};
 use super::publishers::{Published, Request};
 use crate::cluster::capture::Capture;
+use crate::ntp::unix_ms;
 use crate::replication::Role;
 use crate::runtime::Runtime;
 use crate::shard::budget::Limits;
@@ -99,28 +101,58 @@ impl<R: Runtime> Recovery<R> {
         let mut replies = join_all(requests.iter().map(|request| self.fetch(&name, request))).await;
         replies.sort_by_key(|samples| samples.back().map(|newest| newest.time));
         let samples: Arc<[Published]> = replies.into_iter().flatten().collect();
-        let mut is_new = vec![false; samples.len()];
+        let mut verdicts = vec![Verdict::Old; samples.len()];
         if !samples.is_empty() && requests.iter().any(|request| request.is_check) {
-            is_new = loop {
+            verdicts = loop {
                 match self.compare(&capture, &key, &samples).await {
-                    Some(is_new) => break is_new,
+                    Some(verdicts) => break verdicts,
                     None => R::sleep(RETRY_DELAY).await,
                 }
             };
         }
-        self.inbox.offer_replies(&capture, &key, &requests, samples.iter().cloned().zip(is_new).collect());
+        let mut replies = Vec::new();
+        for (sample, verdict) in samples.iter().zip(verdicts) {
+            let is_new = match (verdict, sample.publisher) {
+                (Verdict::NewIfAfter(time), Some(publisher)) => {
+                    self.has_published_since(&name, publisher, time).await
+                }
+                _ => verdict == Verdict::New,
+            };
+            replies.push((sample.clone(), is_new));
+        }
+        self.inbox.offer_replies(&capture, &key, &requests, replies);
     }
 
-    /// Returns the samples of a cache, oldest first. A failure looks like an empty cache.
+    /// A cache resolves `now()` by its own clock, so the offset of that clock does not matter. `time` is NTP64.
+    async fn has_published_since(&self, name: &KeyExpr<'static>, publisher: PublisherId, time: u64) -> bool {
+        let (now_ms, changed_ms) = (unix_ms(R::wall_clock()), unix_ms(time));
+        // If the clock of this node was set back, as at a boot, the age of the change is unknown.
+        if changed_ms > now_ms + MAX_AHEAD_MS {
+            return true;
+        }
+        let age_ms = now_ms.saturating_sub(changed_ms);
+        !self.query(name, publisher, 1, format!(";_time=[now(-{age_ms}ms)..]")).await.is_empty()
+    }
+
     async fn fetch(&self, name: &KeyExpr<'static>, request: &Request) -> VecDeque<Published> {
-        let Request { publisher, depth, .. } = *request;
-        let Some(cache) = publisher.cache(name) else { return VecDeque::new() };
         let numbers = match request.missing.as_ref().filter(|_| !request.is_check) {
             None => String::new(),
-            Some(missing) if depth == 1 => format!(";_sn={}..", missing.start()),
+            Some(missing) if request.depth == 1 => format!(";_sn={}..", missing.start()),
             Some(missing) => format!(";_sn={}..{}", missing.start(), missing.end()),
         };
-        let call = Call { parameters: format!("_max={depth}{numbers}"), ..Call::new(cache, REPLY_TIMEOUT) };
+        self.query(name, request.publisher, request.depth, numbers).await
+    }
+
+    /// Returns the newest samples of a cache that a filter selects, oldest first. A failure looks like an empty cache.
+    async fn query(
+        &self,
+        name: &KeyExpr<'static>,
+        publisher: PublisherId,
+        depth: u32,
+        filter: String,
+    ) -> VecDeque<Published> {
+        let Some(cache) = publisher.cache(name) else { return VecDeque::new() };
+        let call = Call { parameters: format!("_max={depth}{filter}"), ..Call::new(cache, REPLY_TIMEOUT) };
         let replies = Arc::new(Mutex::new(VecDeque::new()));
         let (open, ended) = oneshot::channel::<()>();
         let (name, received) = (name.clone(), replies.clone());
@@ -151,13 +183,13 @@ impl<R: Runtime> Recovery<R> {
         std::mem::take(&mut *replies.lock().unpoisoned())
     }
 
-    /// Returns which samples are new, once those that arrived before them are stored.
+    /// Judges samples once those that arrived before them are stored.
     async fn compare(
         &self,
         capture: &Arc<Capture>,
         key: &ObjectKey,
         samples: &Arc<[Published]>,
-    ) -> Option<Vec<bool>> {
+    ) -> Option<Vec<Verdict>> {
         if let Some(stored) = self.inbox.flush(vec![key.clone()]) {
             stored.await.ok()?;
         }
@@ -165,6 +197,6 @@ impl<R: Runtime> Recovery<R> {
         let (state, capture, key, samples) =
             (self.handler.state.clone(), capture.clone(), key.clone(), samples.clone());
         let now = R::wall_clock();
-        R::blocking(move || new_samples(&state.view(), &capture, &key, &samples, now)).await.ok()
+        R::blocking(move || judge(&state.view(), &capture, &key, &samples, now)).await.ok()
     }
 }

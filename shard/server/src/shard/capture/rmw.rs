@@ -5,7 +5,7 @@ use odgm_shard_protocol::object::Value;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ntp::unix_us;
-use crate::ros::TopicKey;
+use crate::ros::{TopicKey, check_header};
 
 /// Identifies a ROS publisher for its lifetime.
 pub(super) type Gid = [u8; 16];
@@ -50,14 +50,9 @@ pub(super) fn accumulates(key: &str) -> bool {
     })
 }
 
-/// Returns whether a payload begins with the header of CDR, in either byte order.
-pub(super) fn is_serialized(payload: &[u8]) -> bool {
-    matches!(payload, [0, 0 | 1, _, _, _, ..])
-}
-
 /// Adds the attachment to a message that a command wrote at `time`, NTP64. ROS discards a message without one.
 pub(super) fn complete(key: &str, value: &mut Value, time: u64) {
-    if value.attachment.is_none() && is_topic(key) && is_serialized(&value.payload) {
+    if value.attachment.is_none() && is_topic(key) && check_header(&value.payload).is_ok() {
         let unix_ns = (unix_us(time) * 1000).cast_signed();
         let gid = xxh3_128(&time.to_le_bytes()).to_le_bytes();
         value.attachment = Some(Attachment { sequence: 1, unix_ns, gid }.encode());

@@ -1,16 +1,18 @@
 //! Finds the samples of a series that a get asks for, and reads no others.
 
+use std::collections::HashSet;
+
 use odgm_shard_protocol::model::NameRange;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::Direction;
 use odgm_transport::KeyExpr;
 
-use super::rmw;
+use super::rmw::{self, Attachment};
 use super::wanted::{Answering, Wanted};
 use super::withdrawn::is_marked;
 use crate::Result;
 use crate::state::ObjectView;
-use crate::state::series::{Sample, SampleReader, entries_of};
+use crate::state::series::{Sample, SampleReader, Samples, entries_of};
 
 /// Maximum number of samples among which those of publishers that have exited are searched.
 const SEARCHED_SAMPLES: usize = 100_000;
@@ -40,14 +42,17 @@ pub(super) fn read(
             .within(NameRange::of_times(times.clone()))
             .thinned(wanted.thinning.clone());
         let reader = SampleReader { view, selection: &selection, after: None, check };
-        let range = match wanted.newest {
-            None => 0..u64::MAX,
-            Some(count) if answering.is_empty() => reader.newest(count, wanted.now)?,
-            Some(count) => start_of_others(reader, &answering, count)?..u64::MAX,
+        let samples: Samples<'_> = match wanted.newest {
+            Some(count) if wanted.is_for_subscriber && rmw::accumulates(&key) => {
+                Box::new(of_exited_publishers(reader, &answering, count)?.into_iter().map(Ok))
+            }
+            newest => {
+                let range = newest.map_or(Ok(0..u64::MAX), |count| reader.newest(count, wanted.now))?;
+                reader.read_decoding(range, wanted.capture.decoder(&stored))?
+            }
         };
-        for sample in reader.read_decoding(range, wanted.capture.decoder(&stored))? {
-            let sample = sample?;
-            if !answering.has(&sample.record.value) && !send(key.clone(), sample) {
+        for sample in samples {
+            if !send(key.clone(), sample?) {
                 return Ok(());
             }
         }
@@ -59,9 +64,31 @@ fn is_withdrawn(view: &ObjectView, wanted: &Wanted, key: &ObjectKey) -> Result<b
     Ok(wanted.inbox.withdrawn.contains(key) || is_marked(view, key, wanted.now)?)
 }
 
-/// Returns the time from which there are `count` samples that no live publisher answers with.
-fn start_of_others(reader: SampleReader<'_>, answering: &Answering, count: usize) -> Result<u64> {
-    let newest = reader.scan(0..u64::MAX, Direction::Backward)?.take(SEARCHED_SAMPLES);
-    let others = newest.filter(|sample| !sample.as_ref().is_ok_and(|it| answering.has(&it.record.value)));
-    others.take(count).try_fold(u64::MAX, |_, sample| Ok(sample?.time))
+/// Returns `count` samples that no live publisher answers with, oldest first. The last of each publisher take precedence,
+/// so that a busy one does not hide the others.
+fn of_exited_publishers(
+    reader: SampleReader<'_>,
+    answering: &Answering,
+    count: usize,
+) -> Result<Vec<Sample>> {
+    let mut publishers = HashSet::new();
+    let (mut last, mut earlier) = (Vec::new(), Vec::new());
+    for sample in reader.scan(0..u64::MAX, Direction::Backward)?.take(SEARCHED_SAMPLES) {
+        let sample = sample?;
+        if last.len() == count {
+            break;
+        } else if answering.has(&sample.record.value) {
+            continue;
+        }
+        let is_last = Attachment::of(&sample.record.value).is_none_or(|it| publishers.insert(it.gid));
+        if is_last {
+            last.push(sample)
+        } else {
+            earlier.push(sample)
+        }
+        earlier.truncate(count - last.len());
+    }
+    last.append(&mut earlier);
+    last.sort_by_key(|sample| sample.time);
+    Ok(last)
 }

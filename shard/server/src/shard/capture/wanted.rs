@@ -37,10 +37,6 @@ pub(super) struct Wanted {
 pub(super) struct Answering(Vec<Option<Gid>>);
 
 impl Answering {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Returns whether one of them published this value.
     pub(super) fn has(&self, value: &Value) -> bool {
         Attachment::of(value).is_some_and(|it| self.0.contains(&Some(it.gid)))

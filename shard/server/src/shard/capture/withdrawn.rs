@@ -100,17 +100,20 @@ fn newest_time(view: &ObjectView, key: &ObjectKey, now: u64) -> Result<Option<u6
     Ok(reader.read(reader.newest(1, now)?)?.next().transpose()?.map(|sample| sample.time))
 }
 
-/// Returns the write that withdraws the current value of a key, or `None` if it has none. Blocks on disk I/O.
+/// Returns the write that withdraws the current value of a key, or `None` if it has none. In a series, that value must
+/// precede the time of the `dropped` sample. Blocks on disk I/O.
 pub(super) fn withdrawal(
     view: &ObjectView,
     capture: &Capture,
     key: &ObjectKey,
+    dropped: Option<u64>,
     now: u64,
 ) -> Result<Option<Step>> {
     let Some(retention) = capture.series else {
         return Ok(view.get(key)?.map(|_| Step::Delete { key: key.clone() }));
     };
-    let Some(time) = newest_time(view, key, now)? else { return Ok(None) };
+    let outdated = newest_time(view, key, now)?.filter(|time| dropped.is_none_or(|dropped| *time < dropped));
+    let Some(time) = outdated else { return Ok(None) };
     let value = Value { payload: series::name(time).as_str().to_owned().into(), ..Value::default() };
     let put = Step::Put { key: series::withdrawal_key(&key.object), value, ttl_ms: Some(millis(retention)) };
     Ok((!is_marked(view, key, now)?).then_some(put))

@@ -116,8 +116,9 @@ impl<R: Runtime> RequestHandler<R> {
     ) {
         let mut newest = Vec::new();
         for (number, reason) in std::mem::take(&mut written.rejected) {
-            let key = inbox.lock().backlog.key_if_last(number).filter(|key| !inbox.withdrawn.contains(key));
-            match key.and_then(|key| Some((inbox.capture_of(&key)?.0, key))) {
+            let key =
+                inbox.lock().backlog.key_if_last(number).filter(|(key, _)| !inbox.withdrawn.contains(key));
+            match key.and_then(|key| Some((inbox.capture_of(&key.0)?.0, key))) {
                 // An older sample that is written again must not follow the withdrawal.
                 Some(_) if !written.failed.is_empty() => written.failed.push(number),
                 Some((capture, key)) => newest.push((number, reason, capture, key)),
@@ -130,8 +131,8 @@ impl<R: Runtime> RequestHandler<R> {
         let (state, now) = (self.state.clone(), R::wall_clock());
         let planned = R::blocking(move || {
             let view = state.view();
-            let plan = |(number, reason, capture, key): (_, _, Arc<Capture>, _)| {
-                (number, reason, withdrawal(&view, &capture, &key, now), key)
+            let plan = |(number, reason, capture, (key, time)): (_, _, Arc<Capture>, _)| {
+                (number, reason, withdrawal(&view, &capture, &key, time, now), key)
             };
             newest.into_iter().map(plan).collect::<Vec<_>>()
         });

@@ -11,6 +11,7 @@ use odgm_transport::session::PublisherId;
 
 use super::CaptureInbox;
 use crate::cluster::capture::Capture;
+use crate::ros::check_header;
 use crate::shard::capture::publishers::{Published, Publishers, Request, Subject};
 use crate::shard::capture::rmw;
 use crate::shard::capture::sample::{DropReason, HeldSample};
@@ -97,7 +98,7 @@ impl CaptureInbox {
             && capture.series.is_none()
             && rmw::is_topic(&name)
         {
-            if !rmw::is_serialized(&value.payload) {
+            if check_header(&value.payload).is_err() {
                 return Err(Refusal::parameter(
                     "the key is a ROS topic, but the value is not a serialized message (CDR), so no subscriber could read it",
                 ));
