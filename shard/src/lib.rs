@@ -1,4 +1,4 @@
-//! Shards: object model, state machine, replication, ros, protocol, events and cluster placement.
+//! Shards: object model, state machine, replication, protocol, events and cluster placement.
 //!
 //! This crate gathers the crates below `shard/` under one name. A program that is only a client compiles less
 //! with `odgm` and `default-features = false`.
@@ -8,7 +8,8 @@ pub use odgm_shard_protocol::{object, protocol, quantity, text};
 pub use odgm_shard_server::{Error, Result};
 #[doc(hidden)]
 pub use odgm_shard_server::{
-    cluster, codec, containment, error, ntp, planted, repartition, replication, runtime, shard, start, state,
+    cluster, codec, containment, error, ntp, planted, repartition, replication, ros, runtime, shard, start,
+    state,
 };
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -363,7 +363,7 @@ impl clap::builder::TypedValueParser for SettingParser {
 pub enum Access {
     /// Check whether a user may perform an operation, and by which rule. Reads the configuration without
     /// contacting a node.
-    Test(AccessTest),
+    Test(Box<AccessTest>),
     /// Log in, and show your roles and their grants.
     Whoami,
 }

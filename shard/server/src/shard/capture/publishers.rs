@@ -337,7 +337,8 @@ impl Publishers {
         let mut replied = BTreeMap::new();
         for (sample, is_new) in replies {
             let Some(publisher) = sample.publisher.and_then(|id| publishers.get_mut(&id)) else { continue };
-            let first = *replied.entry(sample.publisher).or_insert(sample.number.filter(|_| *depth > 1));
+            let first =
+                *replied.entry(sample.publisher).or_insert_with(|| sample.number.filter(|_| *depth > 1));
             let is_missing = sample.number.is_some_and(|number| {
                 let is_next = publisher.newest.is_some_and(|newest| newest < number);
                 publisher.missing.contains(&number) || (is_next && !publisher.missing.is_empty())
