@@ -7,7 +7,7 @@ import threading
 import tomllib
 import uuid
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -322,6 +322,30 @@ def test_an_outage_ends_locks_and_claims_and_a_write_can_be_repeated(
         assert not cpp("release", id="a") and cpp("drop", id="w")
         cpp.connect(node.endpoint, name)
         assert cpp("get", key="n") == "1" and cpp("increment", key="n", rid=write["rid"]) == 1
+
+
+def test_the_end_of_a_claim_outlasts_the_timeout(cpp: Driver, grid: odgm.Grid, proxy: Proxy) -> None:
+    things = create(grid, partitions=1)
+    things.put("job", "x")
+    cpp.connect(proxy.endpoint, things.name, 2000)
+    cpp("claim", id="w")
+    with ThreadPoolExecutor() as pool:
+        with proxy.stalled():
+            finishing = pool.submit(cpp, "finish", id="w")
+            assert not wait([finishing], 3).done
+        finishing.result()
+    assert things.get("job") is None
+
+
+def test_a_cancelled_worker_releases_its_claim(cpp: Driver, grid: odgm.Grid, node: Node) -> None:
+    things = create(grid, partitions=1)
+    things.put("job", "x")
+    cpp.connect(node.endpoint, things.name)
+    cpp("claim", id="w", max_attempts=1)
+    cpp.result("claim", id="next", wait=60_000, cancel_after=10)
+    cpp("drop", id="w")
+    again = things.claim()
+    assert again and again.attempt == 1
 
 
 def test_requests_follow_a_repartition_by_prefix(both: list[Driver], grid: odgm.Grid, node: Node) -> None:

@@ -34,16 +34,22 @@ public:
     const Item item;
     const std::uint64_t attempt;
 
-    HeldClaim(Client sender, const Claimed& claimed, Item found, Duration ttl, Instant sent)
+    HeldClaim(Client sender, const Claimed& claimed, Item found, Duration ttl, Instant sent, const Cancel& cancel)
         : client(std::move(sender)),
           item(std::move(found)),
           attempt(claimed.attempt),
           claimed_(claimed),
+          ttl_(ttl),
+          cancel_(cancel),
           lease_(ttl, sent) {}
 
     ~HeldClaim() {
         if (has_ended_) return;
-        best_effort([this] { fail(client.with_timeout(cleanup_timeout), "the worker did not finish the claim"); });
+        best_effort([this] {
+            const auto hurried = client.with_timeout(cleanup_timeout);
+            if (cancel_.requested()) return end(hurried, "/claim", deletion(random_rid()));
+            end(hurried, "", failure("the worker did not finish the claim"));
+        });
     }
 
     bool is_held() const { return !is_forked() && lease_.is_running(); }
@@ -67,14 +73,30 @@ public:
         }
     }
 
-    void finish() { end(client, "", {Parameters{{"op", "delete"}, {"rid", finish_rid_}}}); }
-    void release() { end(client, "/claim", {Parameters{{"op", "delete"}}}); }
-
-    void fail(const Client& sender, const std::string& reason) {
-        end(sender, "", {Parameters{{"op", "fail"}}, {Value(reason.substr(0, 4096))}});
-    }
+    void finish() { end_with_retries("", deletion(finish_rid_)); }
+    void release() { end_with_retries("/claim", deletion(random_rid())); }
+    void fail(const std::string& reason) { end_with_retries("", failure(reason)); }
 
 private:
+    static Request deletion(const std::string& rid) { return {Parameters{{"op", "delete"}, {"rid", rid}}}; }
+
+    static Request failure(const std::string& reason) {
+        return {Parameters{{"op", "fail"}, {"rid", random_rid()}}, {Value(reason.substr(0, 4096))}};
+    }
+
+    /// Repeats a request until a node decides, the claim has expired, or the worker is cancelled. The request is
+    /// conditional, so a repeat changes nothing even if the nodes have forgotten its id.
+    void end_with_retries(const std::string& suffix, const Request& request) {
+        for (const auto expiry = deadline_after(ttl_);; client.sleep(retry_pause)) {
+            try {
+                return end(client, suffix, request);
+            } catch (const Error& error) {
+                const bool is_decided = !error.retry() || error.code() == "QUOTA" || error.code() == "READ_ONLY";
+                if (is_decided || cancel_.requested() || now() >= expiry) throw;
+            }
+        }
+    }
+
     /// Sends the renewal whose outcome is unknown, if there is one. Afterwards the revision is known.
     void settle(const Client& sender) {
         if (renewal_rid_.empty()) return;
@@ -95,6 +117,8 @@ private:
 
     std::mutex mutex_;
     Claimed claimed_;
+    const Duration ttl_;
+    const Cancel cancel_;
     std::string renewal_rid_;
     Instant renewal_sent_{};
     const std::string finish_rid_ = random_rid();
@@ -106,7 +130,8 @@ private:
 
 /// A claimed object. Its requests throw `CONFLICT` if the claim has expired or the object was changed.
 ///
-/// If it is destroyed without `finish`, `fail` or `release`, the attempt has failed. Any thread may use it.
+/// If it is destroyed without `finish`, `fail` or `release`, the attempt has failed, unless its `cancel` was requested.
+/// During an outage, these three calls retry for the time to live. Any thread may use it.
 class Claim {
 public:
     const Item& item() const { return held_->item; }
@@ -120,7 +145,7 @@ public:
     /// Deletes the object. This succeeds for one of its claims. After `OutcomeUnknown`, call it again within 45 s.
     void finish() { held_->finish(); }
     /// Reports that the attempt failed. The object returns after a delay, or is set aside.
-    void fail(const std::string& reason = "") { held_->fail(held_->client, reason); }
+    void fail(const std::string& reason = "") { held_->fail(reason); }
     /// Returns the object to its place in the queue at once. This does not count as an attempt.
     void release() { held_->release(); }
 

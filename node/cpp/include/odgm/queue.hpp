@@ -124,7 +124,8 @@ private:
             unsettled_.clear();
             // A claim on an object that has changed since could not be finished.
             if (item && item->revision == claimed->revision) {
-                return std::make_unique<HeldClaim>(client_, *claimed, std::move(*item), options_.ttl, sent);
+                return std::make_unique<HeldClaim>(client_, *claimed, std::move(*item), options_.ttl, sent,
+                                                   options_.cancel);
             }
             // Each expiry is a failed attempt, so going on could set the whole queue aside.
             if (now() - sent >= options_.ttl && ++late_claims_ == 3) {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use odgm::{Code, Collection};
+use odgm::{ClientOptions, Code, Collection, GridClient};
 use odgm_harness::{Cluster, DEADLINE, Node, Setup, eventually};
+use odgm_transport::options::SessionOptions;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -180,4 +181,21 @@ async fn the_write_rate_does_not_refuse_the_renewal_of_a_lock() {
         );
     }
     assert!(refused > 0, "other writes are limited");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_a_claim_outlasts_a_restart_that_exceeds_the_deadline() {
+    let mut node = Node::start();
+    node.done(&["put", "default/job", "x"]);
+    let deadline = Duration::from_secs(3);
+    let options = ClientOptions { deadline, ..ClientOptions::default() };
+    let grid =
+        GridClient::open(&SessionOptions::client(vec![node.endpoint().to_owned()]), options).await.unwrap();
+    let claim = grid.collection("default").unwrap().claim(LONG).wait(DEADLINE).await.unwrap().unwrap();
+    node.kill();
+    let mut finishing = tokio::spawn(claim.finish());
+    assert!(timeout(deadline * 3 / 2, &mut finishing).await.is_err());
+    node.restart();
+    timeout(DEADLINE, finishing).await.unwrap().unwrap().unwrap();
+    assert!(node.client().await.collection("default").unwrap().get("job").await.unwrap().is_none());
 }

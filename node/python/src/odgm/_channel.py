@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import math
 import os
+import sys
 import threading
 import time
 import weakref
@@ -20,7 +21,7 @@ import zenoh
 from zenoh.handlers import FifoChannel
 
 from ._background import in_background, join_tasks, join_threads, off_loop, retain, shielded, start_shielded
-from ._errors import Closed, Error
+from ._errors import Closed, Error, OutcomeUnknown
 from ._failover import OVERDUE, Pending
 from ._replies import Replies, TaskReplies, ThreadReplies
 from ._sender import Sender
@@ -31,6 +32,7 @@ _T = TypeVar("_T")
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
 _SHUTDOWN_TIMEOUT = 2.0
+_HURRIED_TIMEOUT = 0.05
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
 
@@ -59,6 +61,10 @@ class Channel:
         self._changed = threading.Condition()
         self._calls: set[object] = set()
         self.is_closing = False
+        self.crash: str | None = None
+        """The exception that is closing the channel, if any."""
+        self.cleanup_limit = math.inf
+        """Limits the timeouts of cleanups once one has got no reply, so that an outage delays `close` only once."""
         self.cleanups: set[Callable[[], Call[None] | None]] = set()
         """Functions that `close` runs while requests are still possible. They may run more than once."""
         _open.add(self)
@@ -217,6 +223,9 @@ class Channel:
         return await shielded(call, self._shielded)
 
     async def close(self) -> None:
+        raised = sys.exc_info()[1] or (getattr(sys, "last_value", None) if _exiting.is_set() else None)
+        if isinstance(raised, Exception) and not self.is_closing:
+            self.crash = repr(raised)
         await shielded(self._close())
 
     async def _close(self) -> None:
@@ -239,9 +248,11 @@ class Channel:
     async def _clean_up(self, cleanup: Callable[[], Call[None] | None]) -> None:
         """A cleanup stays registered until it has ended, so that a concurrent `close` does not disconnect before."""
         try:
-            with contextlib.suppress(Error):
-                if cleanup in self.cleanups and (call := cleanup()) is not None:
-                    await call
+            if cleanup in self.cleanups and (call := cleanup()) is not None:
+                await call
+        except Error as error:
+            if isinstance(error, OutcomeUnknown):
+                self.cleanup_limit = _HURRIED_TIMEOUT
         finally:
             self.cleanups.discard(cleanup)
 

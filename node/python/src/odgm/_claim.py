@@ -3,9 +3,10 @@
 import contextlib
 import json
 import logging
+import time
 import uuid
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 import zenoh
@@ -14,7 +15,7 @@ from . import _decode, _encode, _transaction
 from ._attempt import Request
 from ._client import CLEANUP_TIMEOUT, Client
 from ._compat import Self
-from ._errors import Conflict, Error, InvalidParameter, Refused, Unsupported
+from ._errors import Busy, Closed, Conflict, Error, InvalidParameter, NotLeader, OutcomeUnknown, Refused, Unsupported
 from ._grant import RETRY_PAUSE
 from ._transaction import Check, Delete, Step
 from ._values import Item
@@ -85,20 +86,43 @@ class Held:
 
     def stop(self) -> None:
         self.ended.set()
-        self.client.channel.cleanups.discard(self.stop)
+        self.client.channel.cleanups.discard(self.abandon)
+
+    async def abandon(self) -> None:
+        """Gives the object back because the grid is closing. That is a failed attempt only after a crash."""
+        channel = self.client.channel
+        self.ended.set()
+        await self._give_back(channel.crash, min(CLEANUP_TIMEOUT, channel.cleanup_limit))
 
     async def give_back(self, reason: str | None, timeout: float | None) -> None:
         """Ends the claim, with a reason as a failed attempt. Earlier versions can only release it."""
-        self.stop()
+        if not self.client.channel.is_closing:  # Otherwise `close` must still wait for the release.
+            self.stop()
         await self.client.channel.shield(self._give_back(reason, timeout))
 
     async def _give_back(self, reason: str | None, timeout: float | None) -> None:
-        async with self.settled(timeout):
-            if reason is not None:
-                with contextlib.suppress(Unsupported, InvalidParameter):
-                    await self.send("", timeout, reason.encode(errors="replace")[:_MAX_REASON_BYTES], op="fail")
-                    return
-            await self.send("/claim", timeout, op="delete")
+        if reason is not None:
+            payload = reason.encode(errors="replace")[:_MAX_REASON_BYTES]
+            with contextlib.suppress(Unsupported, InvalidParameter):
+                return await self.end(lambda rid: self.send("", timeout, payload, op="fail", rid=rid), timeout)
+        await self.end(lambda rid: self.send("/claim", timeout, op="delete", rid=rid), timeout)
+
+    async def end(self, request: Callable[[str], Awaitable[object]], timeout: float | None = None) -> None:
+        """Without a timeout, repeats a request with one id until a node decides or the claim has expired.
+
+        The request is conditional, so a repeat changes nothing even if the nodes have forgotten its id.
+        """
+        rid, expiry = uuid.uuid4().hex, time.monotonic() + self._ttl
+        while True:
+            try:
+                async with self.settled(timeout):
+                    await request(rid)
+                return
+            except (OutcomeUnknown, NotLeader, Busy) as error:
+                if timeout is not None or not error.retry or time.monotonic() >= expiry:
+                    raise
+                _log.warning("the end of the claim on %s is waiting for the cluster: %s", self.key, error)
+            await self.client.channel.sleep(RETRY_PAUSE)
 
     async def send(self, entry: str, timeout: float | None, payload: bytes | None = None, **given: str) -> zenoh.Sample:
         parameters = {**given, "if_revision": self.revision, "incarnation": self.incarnation}
@@ -118,10 +142,10 @@ class Claim:
         self.item = item
         """The object and its value."""
         self._held, self._has_ended = held, False
+        # Neither the renewals nor the grid refer to this object, so a claim that is collected expires.
+        weakref.finalize(self, held.stop).atexit = False
+        held.client.channel.cleanups.add(held.abandon)
         if renew:
-            # The renewals do not refer to this object, so a claim that is collected expires.
-            weakref.finalize(self, held.stop).atexit = False
-            held.client.channel.cleanups.add(held.stop)
             held.client.channel.spawn("claim", held.keep)
 
     @property
@@ -148,20 +172,22 @@ class Claim:
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
         """
+        self._held.stop()
         await self._held.client.channel.shield(self._finish(steps))
 
     async def _finish(self, steps: tuple[Step, ...]) -> None:
-        held = self._held
-        async with contextlib.AsyncExitStack() as stack:
-            stack.callback(held.stop)
-            await stack.enter_async_context(held.settled())
+        held, client = self._held, self._held.client
+
+        async def request(rid: str) -> None:
             when, then = [Check(self.key, revision=held.revision)], [Delete(self.key), *steps]
             if not steps:
-                await held.send("", None, op="delete")
+                await held.send("", None, op="delete", rid=rid)
             elif not await _transaction.run(
-                held.client, held.collection, when, then, [], timeout=held.client.timeout, incarnation=held.incarnation
+                client, held.collection, when, then, [], timeout=client.timeout, incarnation=held.incarnation, rid=rid
             ):
                 raise Conflict(f"the claim on {self.key} has expired, or the object was changed")
+
+        await held.end(request)
         self._has_ended = True
 
     async def release(self) -> None:
@@ -186,9 +212,10 @@ class Claim:
         if kind is None:
             await self.finish()
             return
+        has_failed = issubclass(kind, Exception) and not self._held.client.channel.is_closing
         try:
-            await self._held.give_back(repr(raised) if issubclass(kind, Exception) else None, CLEANUP_TIMEOUT)
-        except Conflict:
+            await self._held.give_back(repr(raised) if has_failed else None, CLEANUP_TIMEOUT)
+        except (Conflict, Closed):
             pass
         except Error as error:
             _log.warning("failed to release the claim on %s, which expires by itself: %s", self.key, error)

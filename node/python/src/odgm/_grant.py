@@ -106,7 +106,7 @@ class Grant:
     async def abandon(self) -> None:
         """Releases the lock because the grid is closing, which its holder sees as a loss."""
         self._is_lost = True
-        await self.release(CLEANUP_TIMEOUT)
+        await self.release(min(CLEANUP_TIMEOUT, self._target.client.channel.cleanup_limit))
 
     async def _send(self, parameters: dict[str, object], timeout: float | None) -> None:
         condition = {"if_created": self.token, "incarnation": self.incarnation}

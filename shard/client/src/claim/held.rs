@@ -11,7 +11,8 @@ use odgm_shard_protocol::protocol::parameters::duration_text;
 use odgm_shard_protocol::protocol::reply::decode_claimed;
 use odgm_shard_protocol::protocol::{Body, Code};
 use odgm_transport::session::Sample;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::lock::RETRY_DELAY;
@@ -26,6 +27,8 @@ pub(super) struct Queue {
 }
 
 /// A claimed object. Its methods fail with `CONFLICT` if the claim has expired or the object was changed.
+///
+/// During an outage, `finish`, `release` and `fail` retry for the time to live.
 #[derive(Debug)]
 #[must_use = "a claim that is dropped expires, and its object is claimed again"]
 pub struct Claim {
@@ -68,8 +71,7 @@ impl Claim {
     /// # Errors
     /// As [`GridClient::put`].
     pub async fn finish(mut self) -> Result<()> {
-        let held = self.end().await?;
-        held.send(&held.key, "delete", None).await
+        self.end(self.own_key(), "delete", None).await
     }
 
     /// Returns the object to its place in the queue at once. This does not count as an attempt.
@@ -77,7 +79,7 @@ impl Claim {
     /// # Errors
     /// As [`GridClient::put`].
     pub async fn release(mut self) -> Result<()> {
-        self.end().await?.release().await
+        self.end(claim_key(&self.id), "delete", None).await
     }
 
     /// Reports that the attempt failed. The object returns after a delay, or is set aside. The first 4 KiB of `reason`
@@ -87,20 +89,37 @@ impl Claim {
     /// As [`GridClient::put`].
     pub async fn fail(mut self, reason: &str) -> Result<()> {
         let reason = reason[..reason.floor_char_boundary(MAX_HOLDER_BYTES as usize)].to_owned();
-        let held = self.end().await?;
-        match held.send(&held.key, "fail", Some(reason.into())).await {
+        match self.end(self.own_key(), "fail", Some(reason.into())).await {
             Err(error) if matches!(error.code(), Some(Code::Unsupported | Code::InvalidParameter)) => {
-                held.release().await
+                self.release().await
             }
             failed => failed,
         }
     }
 
-    async fn end(&mut self) -> Result<MutexGuard<'_, Held>> {
+    fn own_key(&self) -> ObjectKey {
+        ObjectKey { object: self.id.clone(), entry: None }
+    }
+
+    /// Repeats a request until a node decides or the claim has expired. The request is conditional, so a repeat changes
+    /// nothing even if the nodes have forgotten its id.
+    async fn end(&mut self, key: ObjectKey, op: &str, payload: Option<Bytes>) -> Result<()> {
         self.renewals = None;
         let mut held = self.held.lock().await;
-        held.settle().await?;
-        Ok(held)
+        let (begun, rid) = (Instant::now(), wire::generated_rid());
+        loop {
+            let sending = async {
+                held.settle().await?;
+                held.send(&key, op, payload.clone(), &rid).await
+            };
+            let Err(error) = Box::pin(sending).await else { return Ok(()) };
+            let is_decided =
+                !error.is_temporary() || matches!(error.code(), Some(Code::Quota | Code::ReadOnly));
+            if is_decided || begun.elapsed() >= held.queue.ttl {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 }
 
@@ -143,7 +162,7 @@ impl Held {
     }
 
     pub(super) async fn release(&self) -> Result<()> {
-        self.send(&claim_key(&self.key.object), "delete", None).await
+        self.send(&claim_key(&self.key.object), "delete", None, &wire::generated_rid()).await
     }
 
     /// Repeats a renewal whose outcome is unknown, to learn the revision.
@@ -166,9 +185,9 @@ impl Held {
         Ok(())
     }
 
-    async fn send(&self, key: &ObjectKey, op: &str, payload: Option<Bytes>) -> Result<()> {
+    async fn send(&self, key: &ObjectKey, op: &str, payload: Option<Bytes>, rid: &str) -> Result<()> {
         let Queue { client, collection, .. } = &self.queue;
-        client.command(collection, key, self.request(op, payload), &wire::generated_rid()).await.map(drop)
+        client.command(collection, key, self.request(op, payload), rid).await.map(drop)
     }
 
     fn request(&self, op: &str, payload: Option<Bytes>) -> Request {

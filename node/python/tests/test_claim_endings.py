@@ -1,0 +1,62 @@
+"""How a claim ends during an outage, and when its grid closes."""
+
+import asyncio
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+
+import odgm
+import odgm.aio
+import pytest
+from nodes import DEADLINE, Node, Proxy, python, until
+
+
+@pytest.fixture
+def jobs(grid: odgm.Grid, name: str) -> odgm.Collection:
+    created = grid.create_collection(name, partitions=1)
+    created.put("job", "x")
+    return created
+
+
+@pytest.mark.parametrize(("ending", "next_attempt"), [("finish", None), ("release", 1), ("fail", 2)])
+def test_the_end_of_a_claim_outlasts_the_timeout(
+    node: Node, jobs: odgm.Collection, caplog: pytest.LogCaptureFixture, ending: str, next_attempt: int | None
+) -> None:
+    with contextlib.closing(Proxy(node)) as proxy, odgm.connect(proxy.endpoint, timeout=2) as worker:
+        claim = worker.collection(jobs.name).claim(ttl=600, retry_delay=0, wait=DEADLINE)
+        with ThreadPoolExecutor() as pool:
+            with proxy.stalled():
+                ended = pool.submit(getattr(claim, ending))
+                until(lambda: ended.done() or "the end of the claim" in caplog.text)
+            ended.result()
+    again = jobs.get("job") and jobs.claim(wait=DEADLINE)
+    assert (again and again.attempt) == next_attempt
+
+
+def test_the_end_of_a_claim_gives_up_when_it_has_expired(node: Node, jobs: odgm.Collection) -> None:
+    with contextlib.closing(Proxy(node)) as proxy, odgm.connect(proxy.endpoint, timeout=2) as worker:
+        claim = worker.collection(jobs.name).claim(ttl=2, wait=DEADLINE)
+        assert claim
+        with proxy.stalled(), pytest.raises(odgm.OutcomeUnknown):
+            claim.finish()
+
+
+@pytest.mark.parametrize(
+    ("last_line", "next_attempt"), [("grid.close()", 1), ("pass", 1), ("1 / 0", 2), ("with grid: 1 / 0", 2)]
+)
+def test_only_a_crash_counts_as_an_attempt(node: Node, jobs: odgm.Collection, last_line: str, next_attempt: int) -> None:
+    program = f"import odgm\ngrid = odgm.connect()\njob = grid.collection({jobs.name!r}).claim(ttl=600)\nprint(job.key)\n"
+    with python(node.endpoint, "-c", program + last_line) as worker:
+        assert worker.communicate(timeout=DEADLINE)[0] == "job\n"
+    again = jobs.claim(wait=DEADLINE)
+    assert again and again.attempt == next_attempt
+
+
+def test_closing_an_asyncio_grid_releases_its_claims(node: Node, jobs: odgm.Collection) -> None:
+    async def work() -> None:
+        async with odgm.aio.connect(node.endpoint) as worker:
+            claim = await worker.collection(jobs.name).claim(ttl=600, renew=False)
+            assert claim
+
+    asyncio.run(work())
+    again = jobs.claim()
+    assert again and again.attempt == 1
