@@ -2,12 +2,11 @@
 
 mod listener;
 mod outbound;
+mod shared;
 
-use std::io;
 use std::sync::{Arc, RwLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -15,12 +14,12 @@ use tokio_util::task::TaskTracker;
 use self::listener::Listener;
 use self::outbound::Outbound;
 pub use self::outbound::Remote;
+use self::shared::{Configs, Shared};
 use super::backend::Backend;
 use super::failures::{FailureCounts, Failures};
 use super::pending::Pending;
 use super::route::{Protocol, Route};
-use super::stream::{self, Stream};
-use super::{certificate, copy, runtime, settings, tls, wait_for};
+use super::{runtime, settings, wait_for};
 use crate::options::SessionOptions;
 use crate::redact::without_private_keys;
 use crate::unpoisoned::Unpoisoned;
@@ -40,27 +39,6 @@ pub struct Gateway {
 #[derive(Debug)]
 pub struct EndpointGuard {
     _stop: DropGuard,
-}
-
-#[derive(Debug)]
-struct Shared {
-    options: RwLock<SessionOptions>,
-    /// `None` without an encrypted listener.
-    tls: RwLock<Option<Configs>>,
-    closes_on_expiry: bool,
-    backend: watch::Sender<Option<Arc<Backend>>>,
-    pending: Arc<Pending>,
-    failures: Failures,
-    connections: TaskTracker,
-    listeners: TaskTracker,
-    closing: CancellationToken,
-    closed: CancellationToken,
-}
-
-#[derive(Debug, Clone)]
-struct Configs {
-    tcp: Arc<rustls::ServerConfig>,
-    quic: Arc<quinn::ServerConfig>,
 }
 
 impl Gateway {
@@ -193,34 +171,7 @@ impl Drop for Gateway {
     }
 }
 
-impl Configs {
-    fn of(options: &SessionOptions) -> Result<Configs> {
-        let tcp = tls::server(options)?;
-        let quic = stream::quic_server(tcp.clone()).map_err(|error| Error::Credentials(error.to_string()))?;
-        Ok(Configs { tcp: Arc::new(tcp), quic: Arc::new(quic) })
-    }
-}
-
 impl Shared {
-    fn configs(&self) -> io::Result<Configs> {
-        self.tls.read().unpoisoned().clone().ok_or_else(|| io::Error::other("no certificate is configured"))
-    }
-
-    /// Waits until a session is attached.
-    async fn backend(&self) -> io::Result<Arc<Backend>> {
-        let mut backends = self.backend.subscribe();
-        let backend = backends.wait_for(Option::is_some).await.ok().and_then(|backend| backend.clone());
-        Ok(backend.ok_or(io::ErrorKind::NotConnected)?)
-    }
-
-    /// Serves an open connection. `expiry` is that of the remote certificates.
-    async fn copy(&self, remote: Stream, local: UnixStream, expiry: Option<SystemTime>) {
-        tokio::select! {
-            () = copy::both_ways(remote, local) => {}
-            () = certificate::expired(expiry.filter(|_| self.closes_on_expiry)) => {}
-        }
-    }
-
     async fn listen_on_all(self: Arc<Self>, routes: Vec<Route>) -> Result<Vec<String>> {
         let is_between_nodes = self.options.read().unpoisoned().is_between_nodes();
         let listener =

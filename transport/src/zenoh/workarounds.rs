@@ -17,7 +17,7 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 10] = [
+    const VERIFIED: [(&str, &str); 13] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
@@ -28,6 +28,9 @@ mod tests {
         ("succession", "1.10.2"),
         ("time_range", "1.10.2"),
         ("turns", "1.10.2"),
+        ("relay/early_tokens", "1.10.2"),
+        ("relay/splice", "1.10.2"),
+        ("the daemon's clients/endpoint/queryables", "1.10.2"),
     ];
 
     #[test]

@@ -12,7 +12,7 @@ use odgm_shard_server::cluster::capture;
 use odgm_transport::node_identity::NodeIdentity;
 
 use super::convert::ORDINAL;
-use super::endpoints::{MUTUAL_TLS, is_encrypted, is_loopback, mutual_tls_slip};
+use super::endpoints::{MUTUAL_TLS, is_encrypted, is_endpoint, is_loopback, mutual_tls_slip};
 use super::error::Fault;
 use super::provenance::Provenance;
 use super::{
@@ -395,14 +395,4 @@ impl Configuration {
             faults.add("collections", format!("must contain {name:?}, which has captures"));
         }
     }
-}
-
-pub(super) fn is_endpoint(text: &str) -> bool {
-    let Some((protocol, rest)) = text.split_once('/') else { return false };
-    let address = rest.split(['?', '#']).next().unwrap_or_default();
-    let Some((host, port)) = address.rsplit_once(':') else { return false };
-    matches!(protocol, "tcp" | "tls" | "quic" | "udp")
-        && !host.is_empty()
-        && !host.contains(|c: char| c.is_whitespace() || c == '/')
-        && port.parse::<u16>().is_ok()
 }

@@ -77,3 +77,13 @@ fn options(endpoint: &str) -> impl Iterator<Item = (&str, &str)> {
     let options = endpoint.split_once('#').map_or("", |(_, options)| options);
     options.split(';').map(|option| option.split_once('=').unwrap_or((option, "")))
 }
+
+pub(super) fn is_endpoint(text: &str) -> bool {
+    let Some((protocol, rest)) = text.split_once('/') else { return false };
+    let address = rest.split(['?', '#']).next().unwrap_or_default();
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    matches!(protocol, "tcp" | "tls" | "quic" | "udp")
+        && !host.is_empty()
+        && !host.contains(|c: char| c.is_whitespace() || c == '/')
+        && port.parse::<u16>().is_ok()
+}

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use odgm_transport::options::SessionOptions;
 
-use super::check::is_endpoint;
-use super::endpoints::{collide, is_encrypted, is_multicast, port};
+use super::endpoints::{collide, is_encrypted, is_endpoint, is_multicast, port};
 use super::{Configuration, ORDINAL};
 
 /// The roles of endpoints at which nobody logs in.

@@ -16,11 +16,9 @@ pub use self::catalog::{CATALOG, METRICS};
 use self::queue::LogQueue;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
-/// warnings concern expected conditions that the libraries handle, such as a lost vote. zenoh's routing for peers logs an
-/// error whenever one withdraws a declaration that access control has denied, as each ROS node does many times.
-const NODE_FILTER: &str = "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info,\
-     zenoh::net::routing::hat::peer::token=off,zenoh::net::routing::hat::peer::queries=off,\
-     zenoh::net::routing::hat::peer::pubsub=off,zenoh::net::routing::hat::peer::interests=off";
+/// warnings concern expected conditions that the libraries handle, such as a lost vote.
+const NODE_FILTER: &str =
+    "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info";
 /// Commands log nothing: they print their results and errors.
 const COMMAND_FILTER: &str = "off";
 /// Upper bounds of the latency histogram buckets, in seconds.
@@ -58,8 +56,8 @@ pub fn flush_log() {
 /// Sends logs to stderr, filtered by `RUST_LOG`. Subsequent calls have no effect. A node never waits for stderr:
 /// see [`flush_log`].
 pub fn log_to_stderr(program: Program, format: LogFormat) {
-    let fallback = match program {
-        Program::Node => NODE_FILTER,
+    let fallback: &str = match program {
+        Program::Node => &format!("{NODE_FILTER},{}", odgm_transport::zenoh::LOG_FILTER),
         Program::Command => COMMAND_FILTER,
     };
     let given = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|given| !given.is_empty());

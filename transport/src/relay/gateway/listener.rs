@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use zenoh_protocol::transport::TransportBody;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::options::Mode;
 use crate::relay::account::Account;
 use crate::relay::datagrams::DatagramListener;

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use zenoh_protocol::core::ZenohIdProto;
 use zenoh_protocol::transport::InitAck;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::relay::account::Account;
 use crate::relay::backend::Backend;
 use crate::relay::connect::{Connected, connect};

@@ -1,0 +1,69 @@
+//! What the ports and the dialed connections of a gateway have in common.
+
+use std::io;
+use std::sync::{Arc, RwLock};
+use std::time::SystemTime;
+
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::options::SessionOptions;
+use crate::relay::backend::Backend;
+use crate::relay::failures::Failures;
+use crate::relay::pending::Pending;
+use crate::relay::stream::{self, Stream};
+use crate::relay::{certificate, copy, tls};
+use crate::unpoisoned::Unpoisoned;
+use crate::{Error, Result};
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) options: RwLock<SessionOptions>,
+    /// `None` without an encrypted listener.
+    pub(super) tls: RwLock<Option<Configs>>,
+    pub(super) closes_on_expiry: bool,
+    pub(super) backend: watch::Sender<Option<Arc<Backend>>>,
+    pub(super) pending: Arc<Pending>,
+    pub(super) failures: Failures,
+    pub(super) connections: TaskTracker,
+    pub(super) listeners: TaskTracker,
+    pub(super) closing: CancellationToken,
+    pub(super) closed: CancellationToken,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Configs {
+    pub(super) tcp: Arc<rustls::ServerConfig>,
+    pub(super) quic: Arc<quinn::ServerConfig>,
+}
+
+impl Configs {
+    pub(super) fn of(options: &SessionOptions) -> Result<Configs> {
+        let tcp = tls::server(options)?;
+        let quic = stream::quic_server(tcp.clone()).map_err(|error| Error::Credentials(error.to_string()))?;
+        Ok(Configs { tcp: Arc::new(tcp), quic: Arc::new(quic) })
+    }
+}
+
+impl Shared {
+    pub(super) fn configs(&self) -> io::Result<Configs> {
+        self.tls.read().unpoisoned().clone().ok_or_else(|| io::Error::other("no certificate is configured"))
+    }
+
+    /// Waits until a session is attached.
+    pub(super) async fn backend(&self) -> io::Result<Arc<Backend>> {
+        let mut backends = self.backend.subscribe();
+        let backend = backends.wait_for(Option::is_some).await.ok().and_then(|backend| backend.clone());
+        Ok(backend.ok_or(io::ErrorKind::NotConnected)?)
+    }
+
+    /// Serves an open connection. `expiry` is that of the remote certificates.
+    pub(super) async fn copy(&self, remote: Stream, local: UnixStream, expiry: Option<SystemTime>) {
+        tokio::select! {
+            () = copy::both_ways(remote, local) => {}
+            () = certificate::expired(expiry.filter(|_| self.closes_on_expiry)) => {}
+        }
+    }
+}
