@@ -108,6 +108,8 @@ struct Topic {
 struct Publisher {
     is_alive: bool,
     gid: Option<Gid>,
+    /// The first number that became known. Only a check finds the samples before it.
+    first: Option<u32>,
     /// The highest number that is known to exist.
     newest: Option<u32>,
     /// The number of the last sample that arrived by itself.
@@ -140,6 +142,7 @@ impl Publisher {
                 self.missing.pop_first();
             }
         }
+        self.first.get_or_insert(number);
         self.newest = self.newest.max(Some(number));
     }
 
@@ -235,7 +238,7 @@ impl Publishers {
             }
             // The numbers begin again after an overflow, or after a restart that no token has shown.
             if publisher.arrived.replace(number).is_some() && number == 0 {
-                publisher.newest = None;
+                (publisher.first, publisher.newest) = (None, None);
             }
         }
         let Some(topic) = self.topics.get_mut(key.stored) else { return true };
@@ -334,6 +337,8 @@ impl Publishers {
             return recovered;
         };
         *is_requested = false;
+        let last: BTreeMap<_, _> =
+            replies.iter().map(|(sample, _)| (sample.publisher, sample.number)).collect();
         let mut replied = BTreeMap::new();
         for (sample, is_new) in replies {
             let Some(publisher) = sample.publisher.and_then(|id| publishers.get_mut(&id)) else { continue };
@@ -366,6 +371,12 @@ impl Publishers {
             }
             publisher.failures = 0;
             publisher.needs_check &= !request.is_check;
+            // Further samples were published while the reply was on its way.
+            if let (true, Some(Some(last)), Some(first)) =
+                (request.is_check && *depth > 1, last.get(&Some(request.publisher)), publisher.first)
+            {
+                publisher.missing.extend((*last..first).skip(1).take(MAX_DEPTH as usize));
+            }
             let Some(numbers) = request.missing.clone() else { continue };
             for lost in publisher.missing.extract_if(numbers, |_| true) {
                 recovered.lost += 1;
