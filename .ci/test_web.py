@@ -114,7 +114,7 @@ def test_only_listed_origins_are_admitted(node: Node) -> None:
         assert (response.headers["Vary"], response.headers["Access-Control-Allow-Credentials"]) == ("Origin", None)
 
 
-def test_a_page_sends_conditions_and_reads_all_headers(page: Page, node: Node) -> None:
+def test_a_page_sends_conditions_and_reads_all_headers(page: Page, node: Node, grid: odgm.Grid) -> None:
     script = """async (url) => {
         const headers = { "Content-Type": "a/b", "If-None-Match": "*", "Idempotency-Key": "1", "Odgm-Attachment": "AA==" };
         await fetch(`${url}?ttl=1h`, { method: "PUT", headers, body: "1" });
@@ -123,6 +123,13 @@ def test_a_page_sends_conditions_and_reads_all_headers(page: Page, node: Node) -
         return [[...read.headers.keys()], await send("GET", "If-None-Match"), await send("PUT", "If-Match"), await send("DELETE", "If-Match")];
     }"""
     names, *statuses = page.evaluate(script, f"{node.url}/odgm/default/*/tagged")
+    ros_type = {"name": "plant/msg/Level", "definition": "uint8 percent\n"}
+    grid.admin("collections/levels", "create", {"partitions": 1, "capture": [{"keys": "0/level/*/*", "ros_type": ros_type}]})
+    script = """async (url) => {
+        await fetch(url, { method: "PUT", body: Uint8Array.of(0, 1, 0, 0, 87) });
+        return [...(await fetch(url)).headers.keys()];
+    }"""
+    names += page.evaluate(script, f"{node.url}/level")
     described = json.loads(node.http("/openapi.json"))["components"]["responses"]["Value"]["headers"]
     assert statuses == [304, 200, 412] and {name.lower() for name in described} <= set(names)
 
