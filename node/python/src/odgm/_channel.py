@@ -21,7 +21,7 @@ import zenoh
 from zenoh.handlers import FifoChannel
 
 from ._background import in_background, join_tasks, join_threads, off_loop, retain, shielded, start_shielded
-from ._errors import Closed, Error, OutcomeUnknown
+from ._errors import Closed, Error
 from ._failover import OVERDUE, Pending
 from ._replies import Replies, TaskReplies, ThreadReplies
 from ._sender import Sender
@@ -32,7 +32,6 @@ _T = TypeVar("_T")
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
 _SHUTDOWN_TIMEOUT = 2.0
-_HURRIED_TIMEOUT = 0.05
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
 
@@ -63,8 +62,10 @@ class Channel:
         self.is_closing = False
         self.crash: str | None = None
         """The exception that is closing the channel, if any."""
-        self.cleanup_limit = math.inf
-        """Limits the timeouts of cleanups once one has got no reply, so that an outage delays `close` only once."""
+        self.is_in_outage = False
+        """Whether a cleanup has got no reply, and no request of a lock or a claim has succeeded since."""
+        self.lapsing: dict[Callable[[], None], float] = {}
+        """The cleanups of the claims that nothing refers to, and when these expire."""
         self.cleanups: set[Callable[[], Call[None] | None]] = set()
         """Functions that `close` runs while requests are still possible. They may run more than once."""
         _open.add(self)
@@ -250,9 +251,8 @@ class Channel:
         try:
             if cleanup in self.cleanups and (call := cleanup()) is not None:
                 await call
-        except Error as error:
-            if isinstance(error, OutcomeUnknown):
-                self.cleanup_limit = _HURRIED_TIMEOUT
+        except Error:
+            pass
         finally:
             self.cleanups.discard(cleanup)
 

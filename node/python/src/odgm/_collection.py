@@ -19,6 +19,7 @@ from ._client import Client
 from ._compat import Unpack
 from ._errors import Forbidden, InvalidKey, NotFound
 from ._iteration import fails_after_cancellation
+from ._lease import THIS_PROCESS, holder_payload
 from ._listing import PAGE, Listing, Selection, Totals
 from ._lock import Lock
 from ._opening import Opening
@@ -322,7 +323,7 @@ class Collection:
         name: str,
         *,
         ttl: Duration = 10,
-        holder: Value = "",
+        holder: Value = THIS_PROCESS,
         wait: Duration | None = None,
     ) -> Lock:
         """Returns a lock, which `async with` or `acquire` waits for, by default without a limit."""
@@ -337,7 +338,7 @@ class Collection:
         *,
         ttl: Duration = 30,
         wait: Duration | None = 0,
-        worker: Value = "",
+        worker: Value = THIS_PROCESS,
         max_attempts: int | None = None,
         retry_delay: Duration | None = None,
         renew: bool = True,
@@ -346,7 +347,7 @@ class Collection:
         seconds = _encode.positive(ttl, "ttl")
         delay = None if retry_delay is None else _encode.millis(min(_encode.seconds(retry_delay, "retry_delay"), 1e9))
         parameters = {"op": "claim", "ttl": _encode.millis(seconds), "max_attempts": max_attempts, "retry_delay": delay}
-        search = Search(self._client, self.name, self.get, seconds, Request(parameters, *_encode.payload(worker)))
+        search = Search(self._client, self.name, self.get, seconds, Request(parameters, *holder_payload(worker)))
         return await search.run(_encode.limit(wait, "wait"), renew=renew)
 
     def claims(
@@ -354,12 +355,15 @@ class Collection:
         *,
         ttl: Duration = 30,
         wait: Duration | None = None,
-        worker: Value = "",
+        worker: Value = THIS_PROCESS,
         max_attempts: int | None = None,
         retry_delay: Duration | None = None,
         renew: bool = True,
     ) -> AsyncIterator[Claim]:
-        """Claims one object after another, also through outages. Ends when none arrives within `wait`."""
+        """Claims one object after another, also through outages. Ends when none arrives within `wait`.
+
+        If one of these claims is lost, the end of its block logs a warning instead of raising an error.
+        """
         return Claims(
             lambda: self.claim(
                 ttl=ttl, wait=wait, worker=worker, max_attempts=max_attempts, retry_delay=retry_delay, renew=renew

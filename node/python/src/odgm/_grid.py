@@ -18,7 +18,9 @@ from ._channel import Channel, start_using_zenoh
 from ._client import MAX_TIMEOUT, Client
 from ._collection import Collection
 from ._compat import Self
+from ._dial import until_connected
 from ._errors import Exists, InvalidKey, InvalidParameter, NoCollection
+from ._lease import THIS_PROCESS
 from ._lock import Lock
 from ._monitor import open_channel
 from ._opening import Opening
@@ -40,6 +42,7 @@ def connect(
     cacert: File | None = None,
     cert: File | None = None,
     key: File | None = None,
+    wait: Duration | None = 5,
     timeout: Duration = 10,
     attempt_timeout: Duration = 3,
     zenoh_config: Mapping[str, Json] | None = None,
@@ -57,6 +60,7 @@ def connect(
         raise InvalidParameter(
             f"timeout and attempt_timeout must be at most {MAX_TIMEOUT:.0f} seconds"
         )
+    wait = _encode.limit(wait, "wait")
     if isinstance(endpoints, zenoh.Session):
         if any(
             setting is not None
@@ -65,7 +69,7 @@ def connect(
             raise InvalidParameter(
                 "credentials and zenoh_config cannot be applied to an open session"
             )
-        return Opening(_open(partial(Channel, endpoints, owned=False), root, timeout, attempt))
+        return Opening(_open(partial(Channel, endpoints, owned=False), wait, root, timeout, attempt))
     if endpoints is None:
         endpoints = os.environ.get("ODGM_CONNECT") or "127.0.0.1:7447"
     settings = {
@@ -73,7 +77,7 @@ def connect(
         **(zenoh_config or {}),
     }
     listed = _session.endpoints(endpoints)
-    return Opening(_open(partial(_dial, listed, settings, root, attempt), root, timeout, attempt))
+    return Opening(_open(partial(_dial, listed, settings, root, attempt), wait, root, timeout, attempt))
 
 
 def _dial(endpoints: list[str], settings: Mapping[str, Any], root: str, timeout: float) -> Channel:
@@ -83,8 +87,8 @@ def _dial(endpoints: list[str], settings: Mapping[str, Any], root: str, timeout:
     return open_channel(lambda to: _session.open_session(to, settings, timeout), endpoints, root)
 
 
-async def _open(dial: Callable[[], Channel], root: str, timeout: float, attempt_timeout: float) -> "Grid":
-    channel = await off_loop("connect", dial, undo=lambda channel: run(channel.close()))
+async def _open(dial: Callable[[], Channel], wait: float, root: str, timeout: float, attempt_timeout: float) -> "Grid":
+    channel = await until_connected(lambda: off_loop("connect", dial, undo=lambda channel: run(channel.close())), wait)
     if not is_blocking():
         channel.serve_tasks()
     return Grid(Client(channel, root, timeout, attempt_timeout))
@@ -110,7 +114,7 @@ class Grid:
         path: str,
         *,
         ttl: Duration = 10,
-        holder: Value = "",
+        holder: Value = THIS_PROCESS,
         wait: Duration | None = None,
     ) -> Lock:
         """Returns the lock `collection/name`. See `Collection.lock`."""

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import threading
 import uuid
 
@@ -11,6 +12,7 @@ from ._attempt import Request
 from ._channel import closed
 from ._client import CLEANUP_TIMEOUT, Client
 from ._compat import Self
+from ._ending import RETRY_PAUSE, Ending
 from ._errors import (
     Conflict,
     Error,
@@ -21,8 +23,9 @@ from ._errors import (
     OutcomeUnknown,
     Refused,
 )
-from ._grant import RETRY_PAUSE, Grant, Target
+from ._grant import Grant, Target
 from ._interrupt import Interrupt
+from ._lease import holder_payload
 from ._values import Duration, Value
 from ._waiting import Signal, is_blocking
 
@@ -88,9 +91,12 @@ class _Contender:
         """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
         self.has_left = True
         if self._has_asked:
-            with contextlib.suppress(Error):
-                grant = await self._request(0, CLEANUP_TIMEOUT)
-                await grant.release(CLEANUP_TIMEOUT)
+            target = self._target
+            await Ending(target.client, f"the wait for {target}", target.ttl, self._withdraw).hurry()
+
+    async def _withdraw(self, timeout: float) -> None:
+        with contextlib.suppress(Locked):
+            await (await self._request(0, timeout)).release_once(timeout)
 
     async def dismiss(self) -> None:
         """Leaves, and waits for the waiting caller to end, because its last request may reach the node later."""
@@ -98,7 +104,8 @@ class _Contender:
         await self.leave()
         if self._loop is not None and not self._loop.is_running():
             return
-        while not await self.ended.wait(RETRY_PAUSE) and _uptime.now() < deadline:
+        channel = self._target.client.channel
+        while not (channel.is_in_outage or await self.ended.wait(RETRY_PAUSE)) and _uptime.now() < deadline:
             await self.leave()
 
     async def _request(self, wait: float, timeout: float) -> Grant:
@@ -133,7 +140,7 @@ class Lock:
         )
         if self._target.ttl > _MAX_TTL:
             raise InvalidParameter("the ttl of a lock must be at most 365 days")
-        self._holder, self._wait = _encode.payload(holder), _encode.limit(wait, "wait")
+        self._holder, self._wait = holder_payload(holder), _encode.limit(wait, "wait")
         self._grant: Grant | None = None
         self._in_use = threading.Lock()
         self._contender: _Contender | None = None
@@ -188,14 +195,13 @@ class Lock:
                 if contender.has_left:
                     raise closed(_CANCELLED)
                 self._grant, self._contender = grant, None
-                channel.cleanups.add(grant.abandon)
-            channel.spawn("lock", grant.keep)
+                grant.start(renew=True)
         except BaseException as error:
             self._grant = self._contender = None
             self._in_use.release()
             # A refusal is final, so there is no place to give up. A coroutine that is being destroyed cannot wait.
             if not isinstance(error, Refused | GeneratorExit):
-                await channel.shield(contender.leave())
+                await contender.leave()
             raise
         finally:
             channel.cleanups.discard(contender.dismiss)
@@ -207,19 +213,18 @@ class Lock:
 
         If another task is waiting in `acquire`, that call ends without the lock.
         """
-        await self._release(None)
+        await self._release(is_unwinding=False)
 
-    async def _release(self, timeout: float | None) -> None:
-        channel = self._target.client.channel
+    async def _release(self, *, is_unwinding: bool) -> None:
         with self._mutex:
             if (contender := self._contender) is not None:
                 contender.has_left = True
         if contender is not None:
-            await channel.shield(contender.leave())
+            await contender.leave()
         elif (grant := self._grant) is not None and not grant.is_released:
             self._in_use.release()
-            grant.end()
-            await channel.shield(grant.release(timeout))
+            ending = grant.release()
+            await (ending.hurry() if is_unwinding or grant.is_lost else ending.complete())
 
     def _granted(self) -> Grant:
         if self._grant is None:
@@ -235,12 +240,11 @@ class Lock:
         await self._end_block(None if self._interrupt.end(kind) else kind)
 
     async def _end_block(self, kind: type[BaseException] | None) -> None:
-        name = f"{self._target.collection}/{self._target.name}"
+        # The block was protected to its end even if the lock expires while an outage delays the release.
+        held_until = self._grant.held_until if self._grant is not None and self.held else math.inf
         try:
-            await self._release(CLEANUP_TIMEOUT if kind is not None or self.lost else None)
+            await self._release(is_unwinding=kind is not None)
         except Error as error:
-            _log.warning(
-                "failed to release lock %s, which expires by itself: %s", name, error
-            )
-        if kind is None and self.lost:
-            raise LockLost(f"lock {name} was lost before the block ended")
+            _log.warning("failed to release %s, which expires by itself: %s", self._target, error)
+        if kind is None and self.lost and _uptime.now() < held_until:
+            raise LockLost(f"{self._target} was lost before the block ended")

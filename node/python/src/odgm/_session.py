@@ -1,10 +1,12 @@
 """Opens a zenoh session in client mode."""
 
+import contextlib
 import json
 import os
 import re
 import socket
 import threading
+import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from pathlib import Path
@@ -16,6 +18,7 @@ from ._errors import ConnectError, InvalidParameter
 
 File: TypeAlias = str | os.PathLike[str]
 
+_REJECTED = "the port is open, but no session was established; check the user, password, protocol and certificates"
 _LOGIN = "transport/auth/usrpwd"
 # Nodes take the roles of this user from the certificate.
 _CERTIFICATE_LOGIN = {"user": "certificate", "password": "certificate"}
@@ -103,6 +106,7 @@ def open_session(
             config.insert_json5(name, json.dumps(value))
         except zenoh.ZError as error:
             raise InvalidParameter(f"invalid zenoh setting {name}: {error}") from None
+    started = time.monotonic()
     opened: Future[zenoh.Session] = Future()
 
     def run() -> None:
@@ -119,19 +123,25 @@ def open_session(
         if settings.get(_LOGIN) == _CERTIFICATE_LOGIN:
             # A node that requires certificates, but has no access control, accepts no login.
             return open_session(endpoints, {name: value for name, value in settings.items() if name != _LOGIN}, timeout)
-        causes = "; ".join(
-            f"{endpoint}: {_diagnose(endpoint)}" for endpoint in endpoints
-        )
-        raise ConnectError(f"failed to connect to {causes}") from error
+        has_timed_out = time.monotonic() - started >= timeout
+        causes = {endpoint: _diagnose(endpoint, has_timed_out) for endpoint in endpoints}
+        failure = ConnectError("failed to connect to " + "; ".join(f"{to}: {cause}" for to, cause in causes.items()))
+        failure.retry = _REJECTED not in causes.values()
+        raise failure from error
 
 
-def _diagnose(endpoint: str) -> str:
+def _diagnose(endpoint: str, has_timed_out: bool) -> str:
     """Tells an unreachable node from a rejected session, for which zenoh reports the same error."""
     address = re.match(r"(?:tcp|tls)/\[?([^\]?#]+)\]?:(\d+)", endpoint)
     if not address or int(address[2]) > 65535:
         return "no session was established; endpoints have the form tcp/HOST:PORT, tls/HOST:PORT or quic/HOST:PORT"
     try:
-        socket.create_connection((address[1], int(address[2])), timeout=1).close()
+        with socket.create_connection((address[1], int(address[2])), timeout=1) as connection:
+            # A node waits for the handshake. A proxy without a node closes the connection.
+            connection.settimeout(0.2)
+            with contextlib.suppress(TimeoutError):
+                if not connection.recv(1):
+                    return "the port is open, but closes each connection"
     except (OSError, UnicodeError) as error:
         return str(error)
-    return "the port is open, but no session was established; check the user, password, protocol and certificates"
+    return "the port is open, but no node responds" if has_timed_out else _REJECTED

@@ -9,6 +9,7 @@ from .._cache import open_cache
 from .._claim import Failure
 from .._collection import WriteOptions
 from .._compat import Unpack
+from .._lease import THIS_PROCESS
 from .._listing import PAGE, Listing, Selection, Totals
 from .._transaction import Check, Step, TransactionResult
 from .._values import Duration, Event, Item, Json, Value, Written
@@ -188,13 +189,13 @@ class Collection:
         name: str,
         *,
         ttl: Duration = 10,
-        holder: Value = "",
+        holder: Value = THIS_PROCESS,
         wait: Duration | None = None,
     ) -> Lock:
         """Returns a lock, which a `with` block or `acquire` waits for, by default without a limit.
 
         The lock is renewed in the background, and expires after `ttl` if this program dies. `holder` is its value
-        meanwhile. A `with` block raises `LockLost` at its end if the lock was lost.
+        meanwhile, by default `HOST:PID`. A `with` block raises `LockLost` at its end if the lock was lost.
         """
         return Lock(self._core.lock(name, ttl=ttl, holder=holder, wait=wait))
 
@@ -210,7 +211,7 @@ class Collection:
         *,
         ttl: Duration = 30,
         wait: Duration | None = 0,
-        worker: Value = "",
+        worker: Value = THIS_PROCESS,
         max_attempts: int | None = None,
         retry_delay: Duration | None = None,
         renew: bool = True,
@@ -235,18 +236,24 @@ class Collection:
         *,
         ttl: Duration = 30,
         wait: Duration | None = None,
-        worker: Value = "",
+        worker: Value = THIS_PROCESS,
         max_attempts: int | None = None,
         retry_delay: Duration | None = None,
         renew: bool = True,
     ) -> Iterator[Claim]:
-        """Claims one object after another, also through outages. Ends when none arrives within `wait`."""
-        return iter(
-            lambda: self.claim(
-                ttl=ttl, wait=wait, worker=worker, max_attempts=max_attempts, retry_delay=retry_delay, renew=renew
-            ),
-            None,
+        """Claims one object after another, also through outages. Ends when none arrives within `wait`.
+
+        If one of these claims is lost, the end of its block logs a warning instead of raising an error.
+        """
+        claims = self._core.claims(
+            ttl=ttl, wait=wait, worker=worker, max_attempts=max_attempts, retry_delay=retry_delay, renew=renew
         )
+
+        async def advance() -> Claim | None:
+            claim = await anext(claims, None)
+            return None if claim is None else Claim(claim)
+
+        return iter(lambda: run(advance()), None)
 
     def failed(self) -> Iterator[Failure]:
         """Iterates over the objects that were set aside after `max_attempts`."""

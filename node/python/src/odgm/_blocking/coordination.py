@@ -62,7 +62,7 @@ class Lock:
 
 
 class Claim:
-    """A claimed object. Its methods raise `Conflict` if the claim has expired or the object was changed.
+    """A claimed object. Its methods raise `Conflict` if the claim has ended, for example because it has expired.
 
     A `with` block finishes the claim. If the block raises an exception, the attempt has failed; after
     `KeyboardInterrupt` or `SystemExit`, the object is only released. Any thread may use a claim.
@@ -83,6 +83,16 @@ class Claim:
         """One more than the number of claims on this object that failed or expired."""
         return self._core.attempt
 
+    @property
+    def held(self) -> bool:
+        """False once the claim has ended or a renewal was refused, and while no renewal has succeeded in time."""
+        return self._core.held
+
+    @property
+    def finished(self) -> bool:
+        """Whether `finish`, or the end of the block, has succeeded."""
+        return self._core.finished
+
     def json(self) -> Any:
         """Parses the value of the object as JSON."""
         return self.item.json()
@@ -92,9 +102,10 @@ class Claim:
         run(self._core.renew())
 
     def finish(self, *steps: Step) -> None:
-        """Deletes the object. Of all callers that ever claim an object, this succeeds for one.
+        """Deletes the object. Of all callers that ever claim a value, this succeeds for one.
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
+        A value that was put meanwhile stays as a new job. With `steps`, that raises `Conflict`.
         """
         run(self._core.finish(*steps))
 

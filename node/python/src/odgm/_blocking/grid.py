@@ -7,6 +7,7 @@ import zenoh
 
 from .. import aio
 from .._compat import Self
+from .._lease import THIS_PROCESS
 from .._session import File
 from .._values import Duration, Json, Value
 from .._waiting import run
@@ -23,6 +24,7 @@ def connect(
     cacert: File | None = None,
     cert: File | None = None,
     key: File | None = None,
+    wait: Duration | None = 5,
     timeout: Duration = 10,
     attempt_timeout: Duration = 3,
     zenoh_config: Mapping[str, Json] | None = None,
@@ -37,6 +39,7 @@ def connect(
         root: The `cluster.root` of the nodes.
         cacert: PEM file with the authorities that signed the certificates of the nodes.
         cert: PEM file with the client certificate, whose private key is in the file `key`.
+        wait: How long to wait for a node that is still starting; `None` for no limit. A rejected login fails sooner.
         timeout: Limit of each request, including its retries. A write is retried for at most 45 s by default.
         attempt_timeout: Limit of one attempt. Raise it for large values on slow links.
         zenoh_config: Further zenoh settings, such as `{"transport/link/tx/lease": 3000}`.
@@ -49,6 +52,7 @@ def connect(
         cacert=cacert,
         cert=cert,
         key=key,
+        wait=wait,
         timeout=timeout,
         attempt_timeout=attempt_timeout,
         zenoh_config=zenoh_config,
@@ -80,7 +84,7 @@ class Grid:
         path: str,
         *,
         ttl: Duration = 10,
-        holder: Value = "",
+        holder: Value = THIS_PROCESS,
         wait: Duration | None = None,
     ) -> Lock:
         """Returns the lock `collection/name`. See `Collection.lock`."""
