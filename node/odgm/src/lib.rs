@@ -12,7 +12,7 @@
 //!     users.put("alice/email", "alice@example.org").ttl(Duration::from_secs(3600)).await?;
 //!     let email = users.get("alice/email").await?.expect("it was just put");
 //!     println!("{}", String::from_utf8_lossy(&email.value));
-//!     grid.session().close()?;
+//!     grid.close().await?;
 //!     Ok(())
 //! }
 //! ```
@@ -24,6 +24,7 @@
 //! | Task | See |
 //! |---|---|
 //! | Connect and log in | [`GridClient::connect`], [`GridClient::connect_as`] |
+//! | Wait for a node that is starting | [`GridClient::connect_within`] |
 //! | Set timeouts or another root | [`GridClient::open`] |
 //! | Create a collection | [`GridClient::admin`] |
 //! | Put, get and delete | [`Collection::put`], [`Collection::get`], [`Collection::delete`] |

@@ -14,70 +14,15 @@ use odgm_shard_protocol::model::Condition;
 use odgm_shard_protocol::object::id::NameError;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::duration_text;
-use odgm_transport::login::Login;
-use odgm_transport::options::SessionOptions;
 
 use super::{
-    Acknowledged, ClientError, ClientOptions, Consistency, Edit, Found, GridClient, Lister, Put, Result,
-    Selected, Watch,
+    Acknowledged, ClientError, Consistency, Edit, Found, GridClient, Lister, Put, Result, Selected, Watch,
 };
 
 /// Number of keys per page of a list.
 const PAGE: usize = 1000;
 
 impl GridClient {
-    /// Connects to a node, for example `localhost:7447`. With several endpoints, separated by commas, the client
-    /// uses the first that responds and moves to another when that node cannot serve it. A busy client also
-    /// connects to all of them, and sends reads and commands straight to the serving node. Close the
-    /// [session](GridClient::session) before the program exits.
-    ///
-    /// ```no_run
-    /// use odgm::GridClient;
-    ///
-    /// # async fn example() -> odgm::Result<()> {
-    /// let grid = GridClient::connect("a:7447,b:7447,c:7447").await?;
-    /// grid.collection("default")?.put("greeting", "hello").await?;
-    /// grid.session().close()?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Fails if no endpoint responds within 5 s.
-    pub async fn connect(endpoints: &str) -> Result<Self> {
-        GridClient::connect_as(endpoints, &Login::default()).await
-    }
-
-    /// Connects with credentials, for nodes that use access control or TLS.
-    ///
-    /// ```no_run
-    /// use odgm::{GridClient, Login};
-    ///
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let password = std::fs::read_to_string("alice.password")?;
-    /// let login = Login {
-    ///     user: Some(("alice".to_owned(), password.trim().to_owned())),
-    ///     authorities: Some("ca.pem".into()),
-    ///     ..Login::default()
-    /// };
-    /// let grid = GridClient::connect_as("tls/odgm.example:7447", &login).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Fails if no endpoint responds within 5 s, or immediately if a certificate or the login is
-    /// rejected.
-    pub async fn connect_as(endpoints: &str, login: &Login) -> Result<Self> {
-        let complete = |endpoint: &str| {
-            odgm_transport::endpoint::complete(endpoint.trim())
-                .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))
-        };
-        let endpoints: Vec<String> = endpoints.split(',').map(complete).collect::<Result<_>>()?;
-        Ok(GridClient::open(&SessionOptions::client(endpoints).login(login), ClientOptions::default())
-            .await?)
-    }
-
     /// Returns a handle to the named collection. Sends no request. The handle can be moved into a task.
     ///
     /// # Errors

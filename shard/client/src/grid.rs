@@ -12,6 +12,8 @@ use odgm_transport::options::SessionOptions;
 use odgm_transport::session::{Call, Priority};
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::batcher::Batcher;
 use super::buffer::SharedBuffer;
@@ -76,6 +78,10 @@ pub struct GridClient {
     pub(super) routes: Option<Arc<Routes>>,
     /// The session, if it has several endpoints.
     pub(super) moving: Option<Arc<MovingSession>>,
+    /// Cancelled by [`GridClient::close`].
+    pub(super) closing: CancellationToken,
+    /// The locks, claims and waits that [`GridClient::close`] waits for.
+    pub(super) cleanups: TaskTracker,
 }
 
 impl GridClient {
@@ -129,6 +135,8 @@ impl GridClient {
             batcher: Arc::default(),
             routes: None,
             moving: None,
+            closing: CancellationToken::new(),
+            cleanups: TaskTracker::new(),
         }
     }
 

@@ -10,7 +10,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 pub use self::held::Lock;
-pub(super) use self::held::{RETRY_DELAY, in_background};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::{duration_text, millis};
 use odgm_shard_protocol::protocol::{Body, Code};
@@ -18,6 +17,7 @@ use odgm_transport::uptime;
 
 use self::held::{Grant, Target};
 use super::collection::invalid;
+use super::lease::{CLEANUP_TIMEOUT, RETRY_DELAY, THIS_PROCESS, closed, until_decided};
 use super::write::Request;
 use super::{ClientError, Collection, Result, wire};
 
@@ -60,7 +60,7 @@ impl Collection<'_> {
                 ttl,
             }),
         };
-        PendingLock { target, holder: Bytes::new(), wait: None }
+        PendingLock { target, holder: THIS_PROCESS.clone(), wait: None }
     }
 }
 
@@ -74,7 +74,7 @@ pub struct PendingLock {
 }
 
 impl PendingLock {
-    /// Sets the value of the lock while this caller holds it, such as its name or address. At most 4 KiB.
+    /// Sets the value of the lock while this caller holds it, by default `HOST:PID`. At most 4 KiB.
     pub fn holder(self, holder: impl Into<Bytes>) -> Self {
         PendingLock { holder: holder.into(), ..self }
     }
@@ -92,6 +92,8 @@ impl PendingLock {
     pub async fn unless(self, stop: impl Future<Output = ()>) -> Result<Option<Lock>> {
         let until = self.wait.and_then(|wait| uptime::now().checked_add(wait));
         let contender = Contender { target: self.target?, holder: self.holder, rid: wire::generated_rid() };
+        let client = contender.target.client.clone();
+        let _waiting = client.cleanups.token();
         let mut place = Place(Some(contender));
         let contender = place.0.as_mut().expect("it was just set");
         tokio::select! {
@@ -102,9 +104,10 @@ impl PendingLock {
                 }
                 acquired.map(Some)
             }
+            () = client.closing.cancelled() => Err(closed()),
             () = stop => {
-                if let Some(contender) = place.0.take() {
-                    contender.leave().await;
+                if tokio::time::timeout(CLEANUP_TIMEOUT, contender.leave()).await.is_ok() {
+                    place.0 = None;
                 }
                 Ok(None)
             }
@@ -135,7 +138,8 @@ struct Place(Option<Contender>);
 impl Drop for Place {
     fn drop(&mut self) {
         if let Some(contender) = self.0.take() {
-            in_background(contender.leave());
+            let client = contender.target.client.clone();
+            client.in_background(async move { contender.leave().await });
         }
     }
 }
@@ -186,9 +190,8 @@ impl Contender {
     }
 
     /// Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires.
-    async fn leave(self) {
-        if let Ok(grant) = self.request(Duration::ZERO).await {
-            drop(grant.release().await);
-        }
+    async fn leave(&self) {
+        let withdraw = || async { self.request(Duration::ZERO).await?.release().await };
+        drop(until_decided(self.target.ttl, withdraw).await);
     }
 }

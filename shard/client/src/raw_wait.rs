@@ -8,7 +8,6 @@ use odgm_shard_protocol::protocol::{Body, Code, command};
 use odgm_transport::session::Sample;
 use tokio::time::Instant;
 
-use super::lock::in_background;
 use super::raw::RawRequest;
 use super::{ClientError, GridClient, Result, wire};
 
@@ -88,7 +87,8 @@ struct Place(Option<(GridClient, RawRequest)>);
 impl Drop for Place {
     fn drop(&mut self) {
         let Some((client, request)) = self.0.take() else { return };
-        in_background(async move {
+        let owner = client.clone();
+        owner.in_background(async move {
             if request.parameters.get("op").is_some_and(|op| op != "lock") {
                 let mut peek = RawRequest { body: Body::default(), ..request };
                 peek.parameters.retain(|name, _| name == "rid");

@@ -35,9 +35,11 @@ async fn with_lock(client: &GridClient, format: Format, arguments: &arguments::L
     client.meta(&arguments.key.collection).await?;
     let mut signals =
         Signals::new().map_err(|error| Failure::Refused(format!("failed to handle signals: {error}")))?;
-    let holder = arguments.holder.clone().unwrap_or_else(this_process);
     let locks = client.collection(arguments.key.collection.as_str())?;
-    let mut pending = locks.lock(arguments.key.key.object.as_str(), arguments.ttl).holder(holder);
+    let mut pending = locks.lock(arguments.key.key.object.as_str(), arguments.ttl);
+    if let Some(holder) = arguments.holder.clone() {
+        pending = pending.holder(holder);
+    }
     if let Some(wait) = arguments.wait {
         pending = pending.wait(wait);
     }
@@ -51,10 +53,14 @@ async fn with_lock(client: &GridClient, format: Format, arguments: &arguments::L
         supervise(&lock, arguments, &mut signals).await
     };
     // Without a lock to release, an unreachable cluster would only delay the exit.
-    if lock.is_held()
-        && let Err(error) = lock.release().await
-    {
-        output::say(&format!("failed to release {}; it expires after its ttl: {error}", arguments.key));
+    if lock.is_held() {
+        let released = match tokio::time::timeout(client.options().deadline, lock.release()).await {
+            Ok(released) => released.map_err(|error| error.to_string()),
+            Err(_) => Err("no node is serving the lock".to_owned()),
+        };
+        if let Err(error) = released {
+            output::say(&format!("failed to release {}; it expires after its ttl: {error}", arguments.key));
+        }
     }
     code
 }
@@ -122,9 +128,4 @@ async fn supervise(lock: &Lock, arguments: &arguments::Lock, signals: &mut Signa
 
 fn incarnation(lock: &Lock) -> String {
     format!("{:032x}", u128::from_be_bytes(lock.incarnation()))
-}
-
-fn this_process() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}:{}", host.trim(), std::process::id())
 }

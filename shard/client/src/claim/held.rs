@@ -1,23 +1,27 @@
 //! Keeps a claim by renewals, and ends it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use odgm_shard_protocol::model::claim_key;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::command::MAX_HOLDER_BYTES;
 use odgm_shard_protocol::protocol::parameters::duration_text;
 use odgm_shard_protocol::protocol::reply::decode_claimed;
 use odgm_shard_protocol::protocol::{Body, Code};
+use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::session::Sample;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
+use odgm_transport::uptime;
 
-use crate::lock::RETRY_DELAY;
+use super::conflict::{Cause, Stamp, cause};
+use crate::lease::{Ending, Lease, RETRY_DELAY, validity};
 use crate::write::Request;
 use crate::{ClientError, Consistency, Found, GridClient, Result, wire};
+
+/// How often an outdated entry `claim` is deleted in vain, while its object keeps changing, before it may expire.
+const MAX_RACES: usize = 5;
 
 #[derive(Debug, Clone)]
 pub(super) struct Queue {
@@ -26,23 +30,22 @@ pub(super) struct Queue {
     pub(super) ttl: Duration,
 }
 
-/// A claimed object. Its methods fail with `CONFLICT` if the claim has expired or the object was changed.
+/// A claimed object. Its methods fail with `CONFLICT` if the claim has ended, for example because it has expired.
 ///
-/// During an outage, `finish`, `release` and `fail` retry for the time to live.
+/// During an outage, `finish`, `release` and `fail` retry for the time to live. Dropping a claim releases it in the
+/// background, and counts an attempt only during a panic. Report an error with [`Claim::fail`], not with `?`.
 #[derive(Debug)]
-#[must_use = "a claim that is dropped expires, and its object is claimed again"]
+#[must_use = "a claim that is dropped is released, and its object is claimed again"]
 pub struct Claim {
-    id: ObjectId,
     found: Found,
-    attempt: u64,
-    held: Arc<Mutex<Held>>,
-    renewals: Option<AbortOnDropHandle<()>>,
+    held: Arc<Held>,
+    lease: Lease,
 }
 
 impl Claim {
     /// Returns the id of the object.
     pub fn id(&self) -> &ObjectId {
-        &self.id
+        self.held.id()
     }
 
     /// Returns the value of the object.
@@ -52,7 +55,14 @@ impl Claim {
 
     /// Returns which attempt this is: one more than the number of claims that failed or expired.
     pub fn attempt(&self) -> u64 {
-        self.attempt
+        self.held.attempt
+    }
+
+    /// Returns false once a renewal was refused or the client is closed, and while no renewal has succeeded in time.
+    pub fn is_held(&self) -> bool {
+        let Queue { client, ttl, .. } = &self.held.queue;
+        let is_recent = |sent| uptime::now().saturating_sub(sent) < validity(*ttl);
+        self.held.state().sent.is_some_and(is_recent) && !client.closing.is_cancelled()
     }
 
     /// Restarts the time to live of the claim now, and thereby checks that it is still held.
@@ -60,26 +70,24 @@ impl Claim {
     /// # Errors
     /// As [`GridClient::put`].
     pub async fn renew(&mut self) -> Result<()> {
-        let mut held = self.held.lock().await;
-        held.settle().await?;
-        let client = held.queue.client.clone();
-        held.renew(&client).await
+        self.held.renew(&self.held.queue.client).await
     }
 
-    /// Deletes the object. Of all callers that ever claim an object, this succeeds for one.
+    /// Deletes the object. Of all callers that ever claim a value, this succeeds for one. A value that was put
+    /// meanwhile stays as a new job.
     ///
     /// # Errors
     /// As [`GridClient::put`].
-    pub async fn finish(mut self) -> Result<()> {
-        self.end(self.own_key(), "delete", None).await
+    pub async fn finish(self) -> Result<()> {
+        self.lease.end(Ending::Finish).await
     }
 
     /// Returns the object to its place in the queue at once. This does not count as an attempt.
     ///
     /// # Errors
     /// As [`GridClient::put`].
-    pub async fn release(mut self) -> Result<()> {
-        self.end(claim_key(&self.id), "delete", None).await
+    pub async fn release(self) -> Result<()> {
+        self.lease.end(Ending::Release).await
     }
 
     /// Reports that the attempt failed. The object returns after a delay, or is set aside. The first 4 KiB of `reason`
@@ -87,128 +95,174 @@ impl Claim {
     ///
     /// # Errors
     /// As [`GridClient::put`].
-    pub async fn fail(mut self, reason: &str) -> Result<()> {
+    pub async fn fail(self, reason: &str) -> Result<()> {
         let reason = reason[..reason.floor_char_boundary(MAX_HOLDER_BYTES as usize)].to_owned();
-        match self.end(self.own_key(), "fail", Some(reason.into())).await {
-            Err(error) if matches!(error.code(), Some(Code::Unsupported | Code::InvalidParameter)) => {
-                self.release().await
-            }
-            failed => failed,
-        }
-    }
-
-    fn own_key(&self) -> ObjectKey {
-        ObjectKey { object: self.id.clone(), entry: None }
-    }
-
-    /// Repeats a request until a node decides or the claim has expired. The request is conditional, so a repeat changes
-    /// nothing even if the nodes have forgotten its id.
-    async fn end(&mut self, key: ObjectKey, op: &str, payload: Option<Bytes>) -> Result<()> {
-        self.renewals = None;
-        let mut held = self.held.lock().await;
-        let (begun, rid) = (Instant::now(), wire::generated_rid());
-        loop {
-            let sending = async {
-                held.settle().await?;
-                held.send(&key, op, payload.clone(), &rid).await
-            };
-            let Err(error) = Box::pin(sending).await else { return Ok(()) };
-            let is_decided =
-                !error.is_temporary() || matches!(error.code(), Some(Code::Quota | Code::ReadOnly));
-            if is_decided || begun.elapsed() >= held.queue.ttl {
-                return Err(error);
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        self.lease.end(Ending::Fail(reason.into())).await
     }
 }
 
-/// The condition of a claim's requests. Each renewal changes it.
+/// A granted claim. Its requests have the revision of the object as their condition, and may run concurrently.
 #[derive(Debug)]
 pub(super) struct Held {
     queue: Queue,
     key: ObjectKey,
-    revision: u64,
     incarnation: [u8; 16],
     attempt: u64,
-    /// The request id of a renewal whose outcome is unknown.
-    renewing: Option<String>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct State {
+    /// The last known change of the entry `claim`.
+    known: Stamp,
+    /// When the last successful request was sent. `None` after a renewal was refused.
+    sent: Option<Duration>,
+    is_replaced: bool,
 }
 
 impl Held {
-    pub(super) fn new(queue: Queue, reply: &Sample) -> Result<Self> {
-        let claimed = decode_claimed(reply)
+    pub(super) fn new(queue: Queue, reply: Sample, sent: Duration) -> Result<Self> {
+        let claimed = decode_claimed(&reply)
             .ok_or_else(|| ClientError::Malformed("invalid reply to a claim".to_owned()))?;
-        let (key, incarnation) =
-            (ObjectKey { object: claimed.object, entry: None }, wire::attachment(reply)?.incarnation);
+        let reply = Found::read(reply)?;
         Ok(Held {
             queue,
-            key,
-            revision: claimed.done.revision,
-            incarnation,
+            key: ObjectKey { object: claimed.object, entry: None },
+            incarnation: reply.incarnation,
             attempt: claimed.done.attempt(),
-            renewing: None,
+            state: Mutex::new(State { known: Stamp::of(&reply), sent: Some(sent), is_replaced: false }),
         })
+    }
+
+    pub(super) fn id(&self) -> &ObjectId {
+        &self.key.object
     }
 
     /// Reads the object. Returns `None` if it has changed since the claim, which could then not be finished.
     pub(super) async fn read(self, renews: bool) -> Result<Option<Claim>> {
-        let found = self.queue.client.find(&self.queue.collection, &self.key, Consistency::Strongest).await?;
-        let Some(found) = found.filter(|found| found.revision == self.revision) else { return Ok(None) };
-        let (id, attempt, queue) = (self.key.object.clone(), self.attempt, self.queue.clone());
-        let held = Arc::new(Mutex::new(self));
-        let renewals = renews.then(|| AbortOnDropHandle::new(tokio::spawn(keep(queue, held.clone()))));
-        Ok(Some(Claim { id, found, attempt, held, renewals }))
+        let Queue { client, ttl, .. } = self.queue.clone();
+        let found = self.find(&client, &self.key).await?;
+        let Some(found) = found.filter(|found| found.revision == self.state().known.revision) else {
+            self.reconcile(&client).await?;
+            return Ok(None);
+        };
+        let held = Arc::new(self);
+        let renewals = if renews { held.clone().keep().boxed() } else { std::future::ready(()).boxed() };
+        let shared = held.clone();
+        let lease = Lease::start(&client, ttl, renewals, move |ending, rid| {
+            let held = shared.clone();
+            async move { held.end(ending, &rid).await }.boxed()
+        });
+        Ok(Some(Claim { found, held, lease }))
     }
 
-    pub(super) async fn release(&self) -> Result<()> {
-        self.send(&claim_key(&self.key.object), "delete", None, &wire::generated_rid()).await
-    }
-
-    /// Repeats a renewal whose outcome is unknown, to learn the revision.
-    async fn settle(&mut self) -> Result<()> {
-        let client = self.queue.client.clone();
-        if self.renewing.is_some() { self.renew(&client).await } else { Ok(()) }
-    }
-
-    /// Cancel-safe.
-    async fn renew(&mut self, client: &GridClient) -> Result<()> {
-        let mut request = self.request("touch", None);
-        request.parameters.push(("ttl", duration_text(self.queue.ttl)));
-        let (was_settled, key) = (self.renewing.is_none(), claim_key(&self.key.object));
-        let rid = self.renewing.get_or_insert_with(wire::generated_rid);
-        let reply = client.command(&self.queue.collection, &key, request, rid).await;
-        if reply.as_ref().err().is_none_or(|error| was_settled && matches!(error, ClientError::Refused(_))) {
-            self.renewing = None;
+    /// Succeeds too if the value was replaced, because nothing of the claimed job is left then.
+    pub(super) async fn end(&self, mut ending: Ending, rid: &str) -> Result<()> {
+        loop {
+            let (key, op, payload) = match ending {
+                Ending::Release => (claim_key(self.id()), "delete", None),
+                Ending::Finish => (self.key.clone(), "delete", None),
+                Ending::Fail(reason) => (self.key.clone(), "fail", Some(reason)),
+            };
+            let Err(error) = self.send(&self.queue.client, &key, op, payload, rid).await else {
+                return Ok(());
+            };
+            ending = match error.code() {
+                Some(Code::Conflict) if self.state().is_replaced => return Ok(()),
+                Some(Code::Unsupported | Code::InvalidParameter) if op == "fail" => Ending::Release,
+                _ => return Err(error),
+            };
         }
-        self.revision = wire::attachment(&reply?)?.revision;
+    }
+
+    /// Renews the claim after each third of its time to live, until that is refused.
+    async fn keep(self: Arc<Self>) {
+        let client = self.queue.client.for_renewals(self.queue.ttl);
+        while let Some(sent) = self.state().sent {
+            uptime::sleep_until(sent.saturating_add(self.queue.ttl / 3)).await;
+            if self.renew(&client).await.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn renew(&self, client: &GridClient) -> Result<()> {
+        let sent = uptime::now();
+        let reply = self.send(client, &claim_key(self.id()), "touch", None, &wire::generated_rid()).await;
+        let mut state = self.state.lock().unpoisoned();
+        if reply.as_ref().is_err_and(|error| !error.is_temporary()) {
+            state.sent = None;
+        }
+        state.known = state.known.max(Stamp::of(&Found::read(reply?)?));
+        state.sent = Some(sent);
         Ok(())
     }
 
-    async fn send(&self, key: &ObjectKey, op: &str, payload: Option<Bytes>, rid: &str) -> Result<()> {
-        let Queue { client, collection, .. } = &self.queue;
-        client.command(collection, key, self.request(op, payload), rid).await.map(drop)
+    /// Repeats a request whose revision was outdated by a renewal of this claim.
+    async fn send(
+        &self,
+        client: &GridClient,
+        key: &ObjectKey,
+        op: &str,
+        payload: Option<Bytes>,
+        rid: &str,
+    ) -> Result<Sample> {
+        loop {
+            let revision = self.state().known.revision;
+            let request = self.request(op, revision, payload.clone());
+            let rid = format!("{rid}-{revision}");
+            let reply = Box::pin(client.command(&self.queue.collection, key, request, &rid)).await;
+            if !is_conflict(&reply) {
+                return reply;
+            }
+            self.reconcile(client).await?;
+            if self.state().known.revision == revision {
+                return reply;
+            }
+        }
     }
 
-    fn request(&self, op: &str, payload: Option<Bytes>) -> Request {
-        let parameters = vec![("op", op.to_owned()), ("if_revision", self.revision.to_string())];
+    /// Learns of a renewal whose reply was lost, or offers a new value to the workers.
+    async fn reconcile(&self, client: &GridClient) -> Result<()> {
+        let key = claim_key(self.id());
+        for _ in 0..MAX_RACES {
+            let Some(entry) = self.find(client, &key).await? else { break };
+            let Some(value) = self.find(client, &self.key).await? else { break };
+            match cause(self.state().known, Stamp::of(&entry), Stamp::of(&value)) {
+                Cause::Lost => break,
+                Cause::Renewed => {
+                    self.state.lock().unpoisoned().known = Stamp::of(&entry);
+                    break;
+                }
+                Cause::Replaced => self.state.lock().unpoisoned().is_replaced = true,
+            }
+            tracing::warn!(object = %self.id(), "a claimed object was written; its new value is a new job");
+            let request = self.request("delete", entry.revision, None);
+            let reply =
+                Box::pin(client.command(&self.queue.collection, &key, request, &wire::generated_rid())).await;
+            if !is_conflict(&reply) {
+                return reply.map(drop);
+            }
+        }
+        Ok(())
+    }
+
+    async fn find(&self, client: &GridClient, key: &ObjectKey) -> Result<Option<Found>> {
+        Box::pin(client.find(&self.queue.collection, key, Consistency::Strongest)).await
+    }
+
+    fn request(&self, op: &str, revision: u64, payload: Option<Bytes>) -> Request {
+        let mut parameters = vec![("op", op.to_owned()), ("if_revision", revision.to_string())];
+        parameters.extend((op == "touch").then(|| ("ttl", duration_text(self.queue.ttl))));
         Request { parameters, body: Body { payload, ..Body::default() }, wait: Duration::ZERO }
             .in_incarnation(self.incarnation)
     }
+
+    fn state(&self) -> State {
+        *self.state.lock().unpoisoned()
+    }
 }
 
-/// Renews a claim after each third of its time to live, until that is refused.
-async fn keep(Queue { client, ttl, .. }: Queue, held: Arc<Mutex<Held>>) {
-    let mut pause = ttl / 3;
-    loop {
-        tokio::time::sleep(pause).await;
-        let mut held = held.lock().await;
-        // A repeat may only report a renewal that happened long ago.
-        let is_repeat = held.renewing.is_some();
-        pause = match Box::pin(held.renew(&client.for_renewals(ttl))).await {
-            Ok(()) if !is_repeat => ttl / 3,
-            Err(error) if !error.is_temporary() => return,
-            _ => RETRY_DELAY,
-        };
-    }
+fn is_conflict(reply: &Result<Sample>) -> bool {
+    reply.as_ref().is_err_and(|error| error.code() == Some(Code::Conflict))
 }

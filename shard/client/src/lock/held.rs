@@ -1,26 +1,18 @@
 //! Keeps a granted lock by renewals.
-//!
-//! A node starts the time to live after it receives a request. The client counts from when it sent the
-//! request, and gives up a tenth earlier, so it never believes that it holds a lock that has expired.
-//! All times are those of [`uptime`], so that a suspend of the machine counts.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::duration_text;
-use odgm_transport::session::Priority;
 use odgm_transport::uptime;
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
 
+use crate::lease::{CLEANUP_TIMEOUT, Ending, Lease, RETRY_DELAY, validity};
 use crate::write::Request;
 use crate::{Condition, Edit, GridClient, Result, wire};
-
-/// Delay after a request that failed.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A held lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
@@ -29,8 +21,7 @@ pub struct Lock {
     grant: Grant,
     /// Until when the lock is certainly held. The channel closes when the renewals end.
     held_until: watch::Receiver<Duration>,
-    /// `None` once the lock is being released.
-    renewals: Option<AbortOnDropHandle<()>>,
+    lease: Lease,
 }
 
 impl Lock {
@@ -61,22 +52,18 @@ impl Lock {
         while held_until.changed().await.is_ok() {}
     }
 
-    /// Releases the lock. Succeeds if it was already lost.
+    /// Releases the lock. Succeeds if it was already lost. During an outage, this retries for the time to live.
     ///
     /// # Errors
     /// As [`GridClient::put`]. The lock then expires after its time to live.
-    pub async fn release(mut self) -> Result<()> {
-        self.renewals = None;
-        self.grant.release().await
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        if self.renewals.take().is_some() {
-            let grant = self.grant.clone();
-            in_background(async move { drop(grant.release().await) });
+    pub async fn release(self) -> Result<()> {
+        let is_held = self.is_held();
+        let releasing = self.lease.end(Ending::Release);
+        if is_held {
+            return releasing.await;
         }
+        drop(tokio::time::timeout(CLEANUP_TIMEOUT, releasing).await);
+        Ok(())
     }
 }
 
@@ -100,19 +87,20 @@ pub(super) struct Grant {
 impl Grant {
     /// Starts renewing a lock whose time to live began after `sent`.
     pub(super) fn keep(self, sent: Duration) -> Lock {
-        let (extend, held_until) = watch::channel(sent + self.validity());
-        let renewals = AbortOnDropHandle::new(tokio::spawn(self.clone().renew(sent, extend)));
-        Lock { grant: self, held_until, renewals: Some(renewals) }
-    }
-
-    fn validity(&self) -> Duration {
-        self.target.ttl - self.target.ttl / 10
+        let (extend, held_until) = watch::channel(sent + validity(self.target.ttl));
+        let renewals = self.clone().renew(sent, extend).boxed();
+        let grant = self.clone();
+        let lease = Lease::start(&self.target.client, self.target.ttl, renewals, move |_, _| {
+            let grant = grant.clone();
+            async move { grant.release().await }.boxed()
+        });
+        Lock { grant: self, held_until, lease }
     }
 
     /// Renews the lock after each third of its time to live. Returns when it may be lost.
     async fn renew(self, mut sent: Duration, extend: watch::Sender<Duration>) {
         loop {
-            let held_until = sent + self.validity();
+            let held_until = sent + validity(self.target.ttl);
             let renewed = tokio::select! {
                 renewed = self.renew_once(sent + self.target.ttl / 3) => renewed,
                 () = uptime::sleep_until(held_until) => None,
@@ -121,7 +109,7 @@ impl Grant {
                 Some(renewed) if uptime::now() < held_until => sent = renewed,
                 _ => return,
             }
-            extend.send_replace(sent + self.validity());
+            extend.send_replace(sent + validity(self.target.ttl));
         }
     }
 
@@ -151,24 +139,5 @@ impl Grant {
         let request = Request::of(edit, &Condition::Created(self.token))?.in_incarnation(self.incarnation);
         let Target { collection, key, .. } = &self.target;
         client.command(collection, key, request, &wire::generated_rid()).await.map(drop)
-    }
-}
-
-impl GridClient {
-    /// Returns a client for the renewals of a lock or claim.
-    pub(crate) fn for_renewals(&self, ttl: Duration) -> GridClient {
-        // A request to a stalled node must leave time for another.
-        let attempt = self.options.attempt.min(ttl / 4);
-        let mut client = self.with_timeouts(attempt, attempt);
-        // A renewal must not wait behind large values, which the probes of the failover overtake too.
-        client.priority = Priority::InteractiveHigh;
-        client
-    }
-}
-
-/// Runs cleanup on the current runtime. Without a runtime, the lock or the place expires by itself.
-pub(crate) fn in_background(cleanup: impl Future<Output = ()> + Send + 'static) {
-    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        runtime.spawn(cleanup);
     }
 }

@@ -37,7 +37,11 @@ impl Coordinator {
             claim.renew().await?;
         }
         match self.random.random_range(0..12) {
-            // The worker vanishes.
+            // Without its session, the worker cannot release the claim, which must expire.
+            0 if self.random.random_bool(0.5) => {
+                self.connection.close().await;
+                Ok(())
+            }
             0 => Ok(()),
             1 => claim.release().await,
             2 | 3 => {
