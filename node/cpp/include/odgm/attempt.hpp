@@ -3,6 +3,7 @@
 
 #include <tuple>
 
+#include "channel.hpp"
 #include "rid.hpp"
 
 namespace odgm::detail {
@@ -46,6 +47,8 @@ public:
     }
 
     bool is_refused(const std::string& code) const { return !succeeded && refusal && refusal->code == code; }
+    /// Whether the node reaches the serving replica.
+    bool has_answered() const { return succeeded || !samples.empty() || (refusal && is_served(refusal->code)); }
 
 private:
     /// Ranks the refusals of several replicas: a final one decides, then one with an unknown outcome.
@@ -62,20 +65,25 @@ class Attempt {
 public:
     Replies replies;
 
-    Attempt(const Session& session, const std::string& key, const Request& request, Duration timeout,
-            std::shared_ptr<Signal> signal = std::make_shared<Signal>())
-        : replies(request),
-          signal_(std::move(signal)),
-          mailbox_(std::make_shared<Mailbox>(signal_, std::numeric_limits<std::size_t>::max())),
-          deadline_(deadline_after(timeout)) {
+    Attempt(const Session& session, const std::string& key, const Request& request, Duration timeout)
+        : Attempt(request, timeout, std::make_shared<Signal>()) {
         session.get(key, join(request.parameters), request.body, timeout, mailbox_);
+    }
+
+    Attempt(Channel& channel, const std::string& key, const Request& request, Duration timeout,
+            std::shared_ptr<Signal> signal = std::make_shared<Signal>())
+        : Attempt(request, timeout, std::move(signal)) {
+        pending_ = channel.monitor(key, mailbox_);
+        channel.session().get(key, join(request.parameters), request.body, timeout, mailbox_);
     }
 
     /// Returns whether the attempt has ended, without blocking.
     bool poll() {
         auto [messages, has_ended] = mailbox_->take();
         for (auto& message : messages) replies.take(std::move(message));
-        return replies.succeeded || has_ended || now() >= deadline_;
+        has_ended = has_ended || replies.succeeded || now() >= deadline_;
+        if (has_ended && pending_ && replies.has_answered()) pending_->is_served = true;
+        return has_ended;
     }
 
     Replies wait(const Cancel& cancel) && {
@@ -84,6 +92,13 @@ public:
     }
 
 private:
+    Attempt(const Request& request, Duration timeout, std::shared_ptr<Signal> signal)
+        : replies(request),
+          signal_(std::move(signal)),
+          mailbox_(std::make_shared<Mailbox>(signal_, std::numeric_limits<std::size_t>::max())),
+          deadline_(deadline_after(timeout)) {}
+
+    std::shared_ptr<Pending> pending_;
     std::shared_ptr<Signal> signal_;
     std::shared_ptr<Mailbox> mailbox_;
     Instant deadline_;

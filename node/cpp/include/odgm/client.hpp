@@ -5,37 +5,31 @@
 
 #include "attempt.hpp"
 #include "layout.hpp"
+#include "options.hpp"
 #include "permissions.hpp"
 #include "retry.hpp"
+#include "threads.hpp"
 
-namespace odgm {
-
-struct GridOptions {
-    /// The `cluster.root` of the nodes.
-    std::string root = "odgm";
-    /// Limit of each request, including its retries. A write is retried for at most 45 s by default.
-    Duration timeout = std::chrono::seconds(10);
-    /// Limit of one attempt. Raise it for large values on slow links.
-    Duration attempt_timeout = std::chrono::seconds(3);
-};
-
-namespace detail {
+namespace odgm::detail {
 
 inline constexpr Duration lookup_timeout = 1s;
-/// Timeout for giving back a lock or a claim in a destructor, or after an error.
-inline constexpr Duration cleanup_timeout = 2s;
 
 inline Refusal repartitioning() { return {"BUSY", "the collection is switching to new partitions", true}; }
 
 /// What the collections of a grid share.
 struct Connection {
-    Connection(Session open, GridOptions given) : session(std::move(open)), options(std::move(given)) {}
+    Connection(Session open, GridOptions given, ProcessOwned<Threads> running)
+        : channel(std::move(open)), options(std::move(given)), threads(std::move(running)) {}
 
-    const Session session;
+    Channel channel;
     const GridOptions options;
     Permissions permissions;
     std::mutex layouts_mutex;
     std::map<std::string, Layout> layouts;
+    /// Whether a cleanup has got no reply, and no request of a lock or a claim has succeeded since.
+    std::atomic<bool> is_in_outage{false};
+    /// They use the other members, so they end first.
+    ProcessOwned<Threads> threads;
 };
 
 /// Sends the requests of one collection, with one timeout and one `Cancel`. Any thread may use it.
@@ -61,7 +55,17 @@ public:
         return client;
     }
 
-    const Session& session() const { return connection_->session; }
+    /// Runs `work` in a thread, with a client that does not keep the connection open and is cancelled when it closes.
+    void in_background(const std::function<void(const Client&)>& work) const {
+        auto& threads = *connection_->threads;
+        const Client borrowing(std::shared_ptr<Connection>(std::shared_ptr<void>(), connection_.get()), collection_);
+        threads.start([work, client = borrowing.with_cancel(threads.stopped())] { work(client); });
+    }
+
+    const std::string& collection() const { return collection_; }
+    Channel& channel() const { return connection_->channel; }
+    Session session() const { return channel().session(); }
+    std::atomic<bool>& is_in_outage() const { return connection_->is_in_outage; }
     const Cancel& cancel() const { return cancel_; }
     Duration timeout() const { return timeout_; }
     Duration attempt_timeout() const { return std::min(connection_->options.attempt_timeout, timeout_); }
@@ -82,12 +86,13 @@ public:
 
     std::string meta_key() const { return connection_->options.root + "/@meta/" + collection_; }
 
-    /// Fetches the layout only on first use.
-    Layout layout() const {
+    /// Fetches the layout on first use, and when it is older than `max_age`.
+    Layout layout(Duration max_age = unlimited) const {
         check_not_forked();  // A thread of the parent may have held the mutex.
         std::unique_lock guard(connection_->layouts_mutex);
         const auto known = connection_->layouts.find(collection_);
-        if (known != connection_->layouts.end()) return known->second;
+        const bool is_known = known != connection_->layouts.end();
+        if (is_known && std::chrono::floor<Duration>(now() - known->second.fetched) < max_age) return known->second;
         guard.unlock();
         return fetch_layout();
     }
@@ -110,9 +115,14 @@ public:
     }
 
     std::optional<Item> get(const std::string& path) const {
+        auto reply = read(path);
+        return reply ? std::optional(decode_item(std::move(*reply), prefix(""))) : std::nullopt;
+    }
+
+    std::optional<Message> read(const std::string& path) const {
         try {
             auto replies = ask([&] { return key("", layout().owner(path), path); }, {}, timeout_, attempt_timeout());
-            return decode_item(std::move(replies.samples.front()), prefix(""));
+            return std::move(replies.samples.front());
         } catch (const Refused& error) {
             if (error.code() == "NOT_FOUND") return std::nullopt;
             throw;
@@ -145,7 +155,7 @@ public:
         Retry retry(target, request.rid());
         for (const auto deadline = deadline_after(limit);; target = locate()) {
             const auto left = std::min(attempt_limit, time_until(deadline));
-            auto replies = Attempt(session(), target, request, left).wait(cancel_);
+            auto replies = Attempt(channel(), target, request, left).wait(cancel_);
             if (replies.succeeded && (!request.is_page() || replies.end.partitions == layout().partitions)) {
                 return replies;
             }
@@ -172,7 +182,7 @@ private:
     /// Makes one attempt to update the layout. Returns a refusal if the collection is gone.
     std::optional<Refusal> refresh(Instant deadline) const {
         const auto left = std::min(time_until(deadline), lookup_timeout);
-        const auto meta = Attempt(session(), meta_key(), {}, left).wait(cancel_);
+        const auto meta = Attempt(channel(), meta_key(), {}, left).wait(cancel_);
         if (meta.succeeded) remember(meta);
         return meta.is_refused("NO_COLLECTION") ? meta.refusal : std::nullopt;
     }
@@ -192,5 +202,4 @@ private:
 /// Thrown by a `Client::Locate` whose request applies only to an earlier layout. It never leaves the library.
 struct Repartitioned : std::exception {};
 
-}  // namespace detail
-}  // namespace odgm
+}  // namespace odgm::detail

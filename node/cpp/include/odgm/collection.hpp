@@ -11,12 +11,46 @@ namespace odgm {
 
 /// A collection of a `Grid`. A key is `object` or `object/entry`. A write is durable once it returns, and runs at most
 /// once. Any thread may use a collection, but no zenoh callback, because its calls wait for zenoh.
+/// `get` and the writes also accept the own name of a captured key, such as `fleet/amr-7/battery`.
 class Collection {
 public:
     /// Returns nothing if the key has no value.
     std::optional<Item> get(const std::string& key) const {
-        detail::check_key(key);
-        return client_.get(key);
+        const auto depth = depth_of(key);
+        if (depth <= 1) {
+            if (auto item = get_stored(key); item || depth == 0) return item;
+        }
+        const auto stored = find_stored_key(key);
+        return !stored && depth == 1 ? std::nullopt : get_stored(stored.value_or(key));
+    }
+
+    /// Returns the key under which a captured zenoh key is stored, for `list` and `watch`.
+    std::string stored_key(const std::string& name) const {
+        if (auto stored = find_stored_key(name)) return *stored;
+        detail::invalid_key("key", name, "be captured by the collection " + client_.collection());
+    }
+
+    /// Returns the own name of the key of an item or an event, or nothing if it is not a captured key.
+    std::optional<std::string> captured_key(const std::string& key) const {
+        for (const auto& capture : client_.layout(max_capture_age).captures) {
+            if (auto name = capture.own_name(key)) return name;
+        }
+        return std::nullopt;
+    }
+
+    /// Returns the captured keys that match a zenoh key expression and the filters, by their own names.
+    std::map<std::string, Item> captured(const std::string& keys = "**", const std::vector<Filter>& where = {}) const {
+        detail::check_expression("keys", keys);
+        std::map<std::string, Item> items;
+        for (const auto& capture : client_.fetch_layout().captures) {
+            if (!capture.intersects(keys)) continue;
+            for_each(capture.pattern(keys), {where}, [&](Item item) {
+                const auto name = capture.own_name(item.key);
+                if (!name || item.encoding == "odgm/no-value" || !detail::keys_intersect(keys, *name)) return;
+                items.emplace(*name, std::move(item));
+            });
+        }
+        return items;
     }
 
     Written put(const std::string& key, Value value, const WriteOptions& options = {}) const {
@@ -100,9 +134,45 @@ private:
 
     detail::Message write(const std::string& key, detail::Parameters parameters, std::optional<Value> value,
                           const WriteOptions& options) const {
-        detail::check_key(key);
-        return client_.command(key, detail::write_request(std::move(parameters), std::move(value), options));
+        auto request = detail::write_request(std::move(parameters), std::move(value), options);
+        const auto stored = written_key(key);
+        detail::check_key(stored);
+        return client_.command(stored, std::move(request));
     }
+
+    static std::ptrdiff_t depth_of(const std::string& key) { return std::count(key.begin(), key.end(), '/'); }
+
+    std::optional<Item> get_stored(const std::string& key) const {
+        detail::check_key(key);
+        return client_.get(key);
+    }
+
+    /// A first chunk that equals the name of the collection may be omitted.
+    std::optional<std::string> find_stored_key(const std::string& name) const {
+        const auto layout = client_.layout(max_capture_age);
+        for (const auto& whole : {name, client_.collection() + "/" + name}) {
+            for (const auto& capture : layout.captures) {
+                if (auto stored = capture.stored_key(whole)) return stored;
+            }
+        }
+        return std::nullopt;
+    }
+
+    /// Returns the stored key of an own name that `get` would read, and any other key as it is.
+    std::string written_key(const std::string& key) const {
+        const auto depth = depth_of(key);
+        if (depth == 0 || (depth == 1 && client_.layout().captures.empty())) return key;
+        if (auto stored = find_stored_key(key).value_or(key); stored == key || depth > 1) return stored;
+        try {
+            const auto item = get(key);
+            return item ? item->key : key;
+        } catch (const Refused& error) {
+            if (error.code() != "FORBIDDEN") throw;
+            return key;
+        }
+    }
+
+    static constexpr Duration max_capture_age = std::chrono::seconds(5);
 
     detail::Client client_;
 };

@@ -34,6 +34,8 @@ public:
 
     /// Usually a refusal code of the protocol, such as `CONFLICT`.
     const std::string& code() const noexcept { return refusal_->code; }
+    /// The text of `what` without the code.
+    const std::string& message() const noexcept { return refusal_->message; }
     /// Whether the same request may succeed later.
     bool retry() const noexcept { return refusal_->retry; }
     /// The fields of the refusal, such as `revision` or `limit`.

@@ -13,7 +13,7 @@ public:
         : client_(std::move(client)), pattern_(std::move(pattern)), layout_(client_.fetch_layout()) {
         client_.check_permission("subscribe", events_key());
         // Subscribe first, so that the changes that a list or replay misses arrive as events.
-        subscription_ = client_.session().subscribe(events_key(), live_);
+        subscribe();
     }
 
     // The tracks refer to `ready_`.
@@ -71,6 +71,12 @@ private:
 
     std::string events_key() const { return client_.prefix("@ev") + "*/" + pattern_; }
 
+    void subscribe() {
+        const auto moves = client_.channel().moves();
+        subscription_ = client_.session().subscribe(events_key(), live_);
+        moves_ = moves;
+    }
+
     bool any_is(Phase phase) const {
         return std::any_of(tracks_.begin(), tracks_.end(), [&](auto& entry) { return entry.second.phase() == phase; });
     }
@@ -108,6 +114,7 @@ private:
 
     void advance(Instant deadline) {
         client_.session().check_open();
+        if (moves_ != client_.channel().moves()) subscribe();
         signal_->wait_until(std::min(send_due_requests(), deadline), client_.cancel());
         // This comes first, so that no step of a former layout is queued when the layout changes.
         if (lookup_ && lookup_->poll()) explain_failure(std::exchange(lookup_, std::nullopt)->replies);
@@ -147,7 +154,7 @@ private:
         if (track.phase() == Phase::listing) layout_.declare_in(request.parameters);
         const auto timeout = track.phase() == Phase::unplaced ? client_.attempt_timeout() : client_.timeout();
         const auto key = client_.key(plane(track), partition, pattern_);
-        requests_.try_emplace(partition, client_.session(), key, request, timeout, signal_);
+        requests_.try_emplace(partition, client_.channel(), key, request, timeout, signal_);
     }
 
     void receive(Message sample) {
@@ -181,7 +188,7 @@ private:
         if (lookup_) return;
         failed_key_ = client_.key(plane(track), partition, pattern_);
         failure_ = replies.succeeded || replies.is_refused("WRONG_PARTITION") ? repartitioning() : replies.refusal;
-        lookup_.emplace(client_.session(), client_.meta_key(), Request(), client_.attempt_timeout(), signal_);
+        lookup_.emplace(client_.channel(), client_.meta_key(), Request(), client_.attempt_timeout(), signal_);
     }
 
     /// Follows a new layout, or throws the cause of a failed request unless that is temporary.
@@ -211,6 +218,7 @@ private:
     std::shared_ptr<Signal> signal_ = std::make_shared<Signal>();
     std::shared_ptr<Mailbox> live_ = std::make_shared<Mailbox>(signal_, max_event_bytes);
     std::shared_ptr<void> subscription_;
+    std::uint64_t moves_ = 0;
     std::deque<Step> ready_;
     std::map<std::uint32_t, Track> tracks_;
     std::map<std::uint32_t, Attempt> requests_;

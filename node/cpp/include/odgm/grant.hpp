@@ -5,27 +5,41 @@
 
 namespace odgm::detail {
 
+/// The condition of the requests of a lock that `reply` has granted.
+inline Parameters lock_condition(const Message& reply) {
+    return {{"if_created", reply.payload}, {"incarnation", decode_written(reply).incarnation}};
+}
+
+/// With the normal priority, the release cannot overtake the writes of the holder.
+inline Ending::Send lock_release(const std::string& name, Parameters parameters) {
+    parameters["op"] = "delete";
+    parameters["rid"] = random_rid();
+    return [name, parameters](const Client& client) { client.command(name, {parameters}); };
+}
+
 /// One period during which a lock is held. Any thread may use it.
 class Grant {
 public:
     const std::uint64_t token;
     const std::string incarnation;
 
-    Grant(Client client, std::string name, const Message& reply, Duration ttl, Instant sent)
+    Grant(Client client, std::string name, const Message& reply, Duration ttl, Instant sent, const Cancel& cancel)
         : token(decimal<std::uint64_t>(reply.payload)),
           incarnation(decode_written(reply).incarnation),
           client_(std::move(client)),
           name_(std::move(name)),
-          lease_(ttl, sent) {}
+          condition_(lock_condition(reply)),
+          cancel_(cancel),
+          lease_(client_, ttl, sent) {}
 
     ~Grant() {
-        best_effort([this] { release(cleanup_timeout); });
+        if (!is_released_) best_effort([this] { end().hurry(client_); });
     }
 
     void keep() {
         lease_.keep(client_, [this](const Client& client) {
             const auto sent = now();
-            if (is_held()) client.command(name_, lease_.renewal(condition()));
+            if (is_held()) client.command(name_, lease_.renewal(condition_));
             if (is_held()) lease_.renewed(sent);
         });
     }
@@ -39,28 +53,29 @@ public:
     }
 
     /// Returns whether the lock was held until now. Only the first call sends a request.
-    bool release(Duration timeout = unlimited) {
+    bool release() {
         check_not_forked();
         if (is_released_.exchange(true)) return false;
-        const bool was_held = is_held();
-        lease_.end();
-        // With the normal priority, the release cannot overtake the writes of the holder.
-        Request request{condition()};
-        request.parameters["op"] = "delete";
-        try {
-            client_.with_timeout(std::min(timeout, client_.timeout())).command(name_, request);
-        } catch (const Error& error) {
-            if (was_held && !is_loss(error)) throw;
+        if (!is_held()) {
+            end().hurry(client_);
             return false;
         }
-        return was_held;
+        try {
+            end().complete(client_, cancel_);
+        } catch (const Error& error) {
+            if (!is_loss(error)) throw;
+            return false;
+        }
+        return true;
     }
 
 private:
-    Parameters condition() const { return {{"if_created", std::to_string(token)}, {"incarnation", incarnation}}; }
+    Ending end() { return lease_.end(lock_release(name_, condition_)); }
 
     Client client_;
     std::string name_;
+    const Parameters condition_;
+    const Cancel cancel_;
     std::atomic<bool> is_released_{false};
     Lease lease_;
 };

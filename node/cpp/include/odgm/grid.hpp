@@ -2,6 +2,7 @@
 #pragma once
 
 #include "collection.hpp"
+#include "monitor.hpp"
 
 namespace odgm {
 
@@ -10,23 +11,30 @@ class Grid {
 public:
     /// Borrows the program's session, which must not be moved or dropped while anything made from this grid exists.
     explicit Grid(const z_loaned_session_t* session, const GridOptions& options = {})
-        : Grid(detail::Session(session), options) {
+        : Grid(detail::Session(session), options, Threads(new detail::Threads)) {
         check(options);
+        if (!(options.user + options.password + options.cacert + options.cert + options.key).empty()) {
+            detail::invalid("credentials cannot be applied to an open session");
+        }
     }
 
-    /// Opens a session without a login, to the first of endpoints such as `a:7447,tcp/b:7447` that accepts it.
-    /// Throws `CONNECT` if none does. The session reconnects by itself, and closes with its last user.
+    /// Opens a session to the first of endpoints such as `a:7447,tls/b:7447` that accepts it, or throws `CONNECT`.
+    /// The grid moves to another endpoint when its node cannot serve it. The session closes with its last user.
     static Grid connect(const std::string& endpoints, const GridOptions& options = {}) {
+        detail::check_not_forked();
         check(options);
-        Json config;
-        config["mode"] = "client";
-        for (const auto& text : detail::split(endpoints, ',')) config["connect"]["endpoints"].push_back(endpoint(text));
-        config["connect"]["retry"] = {{"period_init_ms", 100}, {"period_max_ms", 400}, {"period_increase_factor", 2}};
-        config["scouting"]["multicast"]["enabled"] = false;
-        config["transport"]["unicast"]["open_timeout"] = options.attempt_timeout.count();
-        if (const auto session = detail::Session::open(config)) return {*session, options};
-        throw Error(
-            {"CONNECT", "failed to connect to " + endpoints + ": no node listens there, or it requires a login", true});
+        const detail::Opener opener(endpoints, options);
+        Threads threads(new detail::Threads);
+        const auto stopped = threads->stopped();
+        const auto first = detail::dial_first(*threads, opener, options);
+        Grid grid(first.second, options, std::move(threads));
+        if (opener.size() == 1) return grid;
+        auto* connection = grid.connection_.get();
+        connection->channel.start_monitoring();
+        connection->threads->start([connection, opener, endpoint = first.first, stopped] {
+            detail::Monitor(connection->channel, opener, connection->options.root, endpoint).run(stopped);
+        });
+        return grid;
     }
 
     /// Sends no request. The calls of a collection throw `NO_COLLECTION` if it does not exist.
@@ -36,8 +44,10 @@ public:
     }
 
 private:
-    Grid(const detail::Session& session, const GridOptions& options)
-        : connection_(std::make_shared<detail::Connection>(session, options)) {}
+    using Threads = detail::ProcessOwned<detail::Threads>;
+
+    Grid(const detail::Session& session, const GridOptions& options, Threads threads)
+        : connection_(std::make_shared<detail::Connection>(session, options, std::move(threads))) {}
 
     static void check(const GridOptions& options) {
         detail::check_expression("root", options.root);
@@ -46,15 +56,6 @@ private:
             if (timeout < Duration(1) || timeout > std::chrono::hours(1))
                 detail::invalid("timeouts must be 1 ms to 1 h");
         }
-    }
-
-    static std::string endpoint(std::string text) {
-        constexpr const char* whitespace = " \t\r\n";
-        text.erase(0, text.find_first_not_of(whitespace));
-        text.erase(text.find_last_not_of(whitespace) + 1);
-        if (detail::contains(text, '/')) return text;
-        if (detail::contains(text, ':')) return "tcp/" + text;
-        detail::invalid("invalid endpoint \"" + text + "\": must be HOST:PORT or PROTOCOL/HOST:PORT");
     }
 
     std::shared_ptr<detail::Connection> connection_;

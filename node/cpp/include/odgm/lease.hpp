@@ -4,21 +4,31 @@
 // gives up a tenth earlier, so it never believes that it holds something that has expired.
 #pragma once
 
+#include <array>
 #include <thread>
 
-#include "client.hpp"
+#include "ending.hpp"
 
 namespace odgm::detail {
 
-inline constexpr Duration retry_pause = 50ms;
+/// The default name of holders and workers: `HOST:PID`.
+inline std::string this_process() {
+#ifdef _WIN32
+    return "";
+#else
+    std::array<char, 256> host{};
+    gethostname(host.data(), host.size() - 1);
+    return host.data() + (":" + std::to_string(getpid()));
+#endif
+}
 
 /// Any thread may use it. Declare it after the members that its renewals use, because its destructor ends them.
 class Lease {
 public:
     using Renew = std::function<void(const Client&)>;
 
-    Lease(Duration ttl, Instant sent) : ttl_(ttl), sent_(sent) {}
-    ~Lease() { end(); }
+    Lease(const Client& client, Duration ttl, Instant sent) : ttl_(ttl), sent_(sent) { client.is_in_outage() = false; }
+    ~Lease() { stop(); }
 
     bool is_running() const { return !ended_.requested() && now() < sent_.load() + ttl_ * 9 / 10; }
 
@@ -46,19 +56,26 @@ public:
         signal_.notify();
     }
 
+    /// Ends the renewals, and returns the request that tells the nodes.
+    Ending end(Ending::Send send) {
+        stop();
+        return {ttl_, std::move(send)};
+    }
+
+private:
     /// Like `lose`, but also waits for the thread.
-    void end() {
+    void stop() {
         lose();
         const std::lock_guard guard(joining_);
         if (thread_.joinable()) thread_.join();
     }
 
-private:
     void run(const Client& client, const Renew& renew) {
         for (Instant earliest{};;) {
             signal_.wait_until(std::max(sent_.load() + ttl_ / 3, earliest), ended_);
             try {
                 renew(client);
+                client.is_in_outage() = false;
             } catch (const Error& error) {
                 if (!error.retry()) return;
                 earliest = now() + retry_pause;

@@ -10,8 +10,8 @@ struct LockOptions {
     Duration ttl = std::chrono::seconds(10);
     /// After this time, the call leaves the queue and throws `LOCKED`.
     Duration wait = unlimited;
-    /// The value of the lock while it is held.
-    Value holder = "";
+    /// The value of the lock while it is held, by default `HOST:PID`.
+    Value holder = detail::this_process();
     Cancel cancel{};
 };
 
@@ -34,7 +34,7 @@ public:
         return !held();
     }
 
-    /// Returns false if the lock was lost or released before. After an exception, the lock expires.
+    /// Returns false if the lock was lost or released before. During an outage, retries for the time to live.
     bool release() { return grant_ && grant_->release(); }
 
 private:
@@ -59,8 +59,7 @@ public:
     Contender& operator=(const Contender&) = delete;
 
     ~Contender() {
-        // A request without a wait gives up the place. If it succeeds, the destructor of the grant releases the lock.
-        if (may_be_queued_) best_effort([this] { grant(request(client_.with_timeout(cleanup_timeout), 0ms), now()); });
+        if (may_be_queued_) best_effort([this] { Ending(options_.ttl, withdrawal()).hurry(client_); });
     }
 
     std::unique_ptr<Grant> acquire() {
@@ -73,7 +72,7 @@ public:
             client.check_cancel();
             if (reply && now() - sent < options_.ttl / 2) {
                 may_be_queued_ = false;
-                return grant(*reply, sent);
+                return std::make_unique<Grant>(client_, name_, *reply, options_.ttl, sent, options_.cancel);
             }
             // The time of a late grant is unknown. A repeat renews the lock.
             if (reply) ++late_grants_;
@@ -88,7 +87,7 @@ private:
         const auto wait = std::min(std::clamp(options_.ttl / 3, 250ms, 5000ms), time_until(deadline));
         const bool is_repeat = std::exchange(may_be_queued_, true);
         try {
-            return request(client, wait);
+            return client.command(name_, request(wait), wait);
         } catch (const OutcomeUnknown& error) {
             if (!error.retry() || now() >= deadline) throw;
             client.sleep(retry_pause);
@@ -108,14 +107,17 @@ private:
         return std::nullopt;
     }
 
-    Message request(const Client& client, Duration wait) const {
+    Request request(Duration wait) const {
         const Parameters parameters{
             {"op", "lock"}, {"ttl", millis(options_.ttl)}, {"wait", millis(wait)}, {"rid", rid_}};
-        return client.command(name_, {parameters, {options_.holder}}, wait);
+        return {parameters, {options_.holder}};
     }
 
-    std::unique_ptr<Grant> grant(const Message& reply, Instant sent) const {
-        return std::make_unique<Grant>(client_, name_, reply, options_.ttl, sent);
+    /// A request without a wait gives up the place, or reports a grant, which is then released.
+    Ending::Send withdrawal() const {
+        return [name = name_, last = request(0ms)](const Client& client) {
+            lock_release(name, lock_condition(client.command(name, last)))(client);
+        };
     }
 
     Client client_;

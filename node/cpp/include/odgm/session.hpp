@@ -44,6 +44,11 @@ public:
         signal_->notify();
     }
 
+    bool has_ended() {
+        const std::lock_guard guard(mutex_);
+        return has_ended_;
+    }
+
     /// Returns the messages that have arrived, and whether they are the last.
     std::pair<std::deque<Message>, bool> take() {
         const std::lock_guard guard(mutex_);
@@ -143,11 +148,19 @@ inline bool key_includes(std::string pattern, const std::string& key) {
     return z_keyexpr_includes(z_loan(outer), z_loan(inner));
 }
 
+inline bool keys_intersect(const std::string& one, const std::string& other) {
+    z_view_keyexpr_t first, second;
+    return z_view_keyexpr_from_substr(&first, one.data(), one.size()) == Z_OK &&
+           z_view_keyexpr_from_substr(&second, other.data(), other.size()) == Z_OK &&
+           z_keyexpr_intersects(z_loan(first), z_loan(second));
+}
+
 /// What a query carries besides its selector.
 struct Body {
     std::optional<Value> value{};
     std::string attachment{};
     z_priority_t priority = Z_PRIORITY_DATA;
+    z_congestion_control_t congestion = Z_CONGESTION_CONTROL_BLOCK;
 };
 
 /// A borrowed session, or one that closes with its last copy.
@@ -158,18 +171,29 @@ public:
         check_not_forked();
     }
 
-    /// Returns nothing if no endpoint accepts the session.
+    /// Returns nothing if no endpoint accepts the session. See `run_in_thread` for where it cannot run.
     static std::optional<Session> open(const Json& settings) {
         check_not_forked();
         z_owned_config_t config;
         if (zc_config_from_str(&config, Value(settings).bytes.c_str()) != Z_OK) return std::nullopt;
         const auto owned = share<z_owned_session_t>();
-        bool is_open = false;
-        run_in_thread([&] { is_open = z_open(owned.get(), z_move(config), nullptr) == Z_OK; });
-        if (!is_open) return std::nullopt;
+        if (z_open(owned.get(), z_move(config), nullptr) != Z_OK) return std::nullopt;
         Session session(z_loan(*owned));
         session.owner_ = owned;
         return session;
+    }
+
+    bool has_other_users() const { return owner_.use_count() > 1; }
+
+    bool is_connected() const {
+        bool has_node = false;
+        const auto note = [](const z_id_t*, void* found) { *static_cast<bool*>(found) = true; };
+        for (const auto visit : {z_info_peers_zid, z_info_routers_zid}) {
+            z_owned_closure_zid_t closure;
+            z_closure_zid(&closure, note, nullptr, &has_node);
+            visit(session_, z_move(closure));
+        }
+        return has_node;
     }
 
     void check_open() const {
@@ -185,6 +209,7 @@ public:
         z_get_options_default(&options);
         options.consolidation = z_query_consolidation_none();
         options.priority = body.priority;
+        options.congestion_control = body.congestion;
         options.timeout_ms = static_cast<std::uint64_t>(std::max(timeout, 1ms).count());
         z_owned_encoding_t encoding;
         z_owned_bytes_t payload, attachment;
