@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the C++ client: installs it, builds its tests and the blocks of docs/build/cpp.md against that copy, runs clang-tidy,
 # and tests with the address and the thread sanitizer. Needs g++, make, micromamba, and a python with pytest and
-# eclipse-zenoh on the PATH, as in .ci/run.
+# eclipse-zenoh on the PATH, as in .ci/run. The test of all workers also needs examples/worker in the directory of PROGRAM.
 set -euo pipefail
 program=$(realpath -e "${1:?usage: .ci/cpp.sh PROGRAM [PYTEST_ARGUMENT...]}")
 cd "$(dirname "$0")/.."
@@ -27,13 +27,13 @@ cmake -S node/cpp -B "$work/package" >/dev/null
 cmake --install "$work/package" --prefix "$work/installed" >/dev/null
 
 # The first block of the page becomes a function that connects to the test's node. The others form one function body.
-cp node/cpp/.clang-tidy node/cpp/tests/{CMakeLists.txt,driver.cpp} "$work"
+cp node/cpp/.clang-tidy node/cpp/tests/{CMakeLists.txt,driver.cpp} examples/workers/worker.cpp "$work"
 awk -v work="$work" '/^```$/ {file = ""} file {print >file}
     /^```cpp$/ {file = work (blocks++ ? "/manual.inc" : "/example.inc")}' docs/build/cpp.md
 sed -i 's/^int main()/inline void example(const std::string\& endpoint)/; s/"localhost:7447"/endpoint/' "$work/example.inc"
 cmake -S "$work" -B "$work/build" >/dev/null
 cmake --build "$work/build" --parallel 2
-clang-tidy-14 --quiet -p "$work/build" "$work/driver.cpp"
+printf '%s\0' "$work"/*.cpp | xargs -0 -n 1 -P 2 clang-tidy-14 --quiet -p "$work/build"
 
 CPP_DRIVERS=$work/build ODGM=$program PYTHONPATH=node/python/tests:node/python/src \
     python -m pytest -q node/cpp/tests "${@:2}"

@@ -23,5 +23,7 @@ foreach(sanitizer address thread)
   target_link_options(${sanitizer} PRIVATE -fsanitize=${sanitizer})
 endforeach()
 target_compile_definitions(address PRIVATE _GLIBCXX_ASSERTIONS)
+add_executable(worker worker.cpp)
+target_link_libraries(worker PRIVATE odgm::odgm)
 # clang-tidy checks a file once for each exported command.
-set_target_properties(thread PROPERTIES EXPORT_COMPILE_COMMANDS ON)
+set_target_properties(thread worker PROPERTIES EXPORT_COMPILE_COMMANDS ON)

@@ -85,6 +85,26 @@ Json decisive(const Json& step) {
     return replies.refusal ? Json(replies.refusal->code) : Json();
 }
 
+/// Returns when each check ends, and the endpoint after it.
+Json moves(const Json& step) {
+    using Step = odgm::detail::Failover::Step;
+    odgm::detail::Failover failover(0);
+    auto results = Json::array();
+    for (const auto& script : step.at("checks")) {
+        Duration now(script.at("begins").get<std::int64_t>());
+        for (odgm::detail::Check check{now};; ++now) {
+            for (const auto& probe : script.at("served")) {
+                if (probe.at(2) != now.count()) continue;
+                check.served(probe.at(0).get<std::size_t>(), Duration(probe.at(1).get<std::int64_t>()), now);
+            }
+            const auto next = failover.step(check, now);
+            if (next == Step::stay || next == Step::move) break;
+        }
+        results.push_back({now.count(), failover.current()});
+    }
+    return results;
+}
+
 class Driver {
 public:
     ~Driver() {
@@ -131,6 +151,13 @@ private:
         if (op == "mistake") return mistake(key, text(step, "kind")).revision;
         if (op == "fork") return in_child(step.at("steps"));
         if (op == "at_exit") return at_exit_ = step.at("steps");
+        if (op == "moves") return moves(step);
+        if (op == "locks") return lock_many(key, step.at("count").get<std::size_t>());
+        if (op == "captured") return captured(key);
+        if (op == "stored_key") return things_->stored_key(key);
+        if (op == "captured_key") return things_->captured_key(key).value_or("");
+        if (op == "cancel") return cancel_.request(), claims_.erase(id);
+        if (op == "shut_down") return cancel_.request(), clear(), Json();
         if (op == "drop") return locks_.erase(id) + claims_.erase(id);
         if (locks_.count(id) != 0) return use(op, locks_.at(id));
         if (claims_.count(id) != 0) return use(op, claims_.at(id));
@@ -139,7 +166,9 @@ private:
 
     Json connect(const Json& step) {
         odgm::GridOptions options;
-        SET(root), SET(timeout);
+        options.cancel = cancel_;
+        SET(root), SET(timeout), SET(attempt_timeout), SET(wait), SET(user), SET(password), SET(cacert), SET(cert);
+        if (!options.cert.empty()) SET(key);
         const auto grid = step.contains("zenoh") ? odgm::Grid(z_loan(session_.emplace(step.at("zenoh")).owned), options)
                                                  : odgm::Grid::connect(text(step, "endpoints"), options);
         things_ = grid.collection(text(step, "collection"));
@@ -184,6 +213,9 @@ private:
     Json list(const Json& step) {
         odgm::ListOptions options;
         SET(start), SET(stop), SET(limit), SET(page_size);
+        if (const auto where = step.value("where", Json()); !where.is_null()) {
+            options.where.emplace_back(where.at(0).get<std::string>(), where.at(1).get<std::string>(), where.at(2));
+        }
         auto keys = Json::array();
         things_->for_each(text(step, "pattern", "*"), options, [&](const odgm::Item& item) {
             keys.push_back(item.key);
@@ -235,6 +267,22 @@ private:
         return claim.held();
     }
 
+    void clear() { watches_.clear(), locks_.clear(), claims_.clear(), things_.reset(); }
+
+    Json lock_many(const std::string& prefix, std::size_t count) {
+        for (std::size_t number = 0; number < count; ++number) {
+            const auto name = prefix + std::to_string(number);
+            locks_.insert_or_assign(name, things_->lock(name, {Duration(600'000)}));
+        }
+        return {};
+    }
+
+    Json captured(const std::string& keys) {
+        auto values = Json::object();
+        for (const auto& [name, item] : things_->captured(keys)) values[name] = item.value;
+        return values;
+    }
+
     Json failed() {
         auto failures = Json::array();
         for (const auto& failure : things_->failed())
@@ -272,7 +320,7 @@ private:
             const auto* outcome = step.contains("fails") ? "fails" : "gives";
             if (run(step)[outcome] != step.at(outcome)) _exit(1);
         }
-        watches_.clear(), locks_.clear(), claims_.clear(), things_.reset();
+        clear();
         _exit(0);
     }
 

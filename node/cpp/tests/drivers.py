@@ -41,6 +41,7 @@ class Driver:
             stderr=self._errors,
             text=True,
         )
+        self.pid = self._process.pid
 
     def __enter__(self) -> Self:
         return self

@@ -3,7 +3,9 @@
 import contextlib
 import json
 import re
+import socket
 import threading
+import time
 import tomllib
 import uuid
 from collections.abc import Iterator
@@ -16,6 +18,7 @@ import odgm
 import pytest
 from drivers import SANITIZERS, Driver, create, own_session
 from nodes import DEADLINE, REPOSITORY, Listener, Node, Proxy, free_port, prepare_cluster, running, until
+from test_scenarios import inject, reconnect
 
 SHARED = REPOSITORY / "shard/client/tests"
 SCENARIOS = json.loads((SHARED / "scenarios.json").read_text())
@@ -74,27 +77,25 @@ def scenarios(grid: odgm.Grid, node: Node) -> Iterator[Runs]:
 
 def run_scenario(grid: odgm.Grid, node: Listener, scenario: dict[str, Any], sanitizer: str) -> None:
     with contextlib.closing(Proxy(node)) as proxy, Driver(sanitizer) as cpp:
-        cpp.connect(proxy.endpoint, create(grid, **scenario["collection"]).name, 5000)
+        cpp.connect(proxy.endpoint, name := create(grid, **scenario["collection"]).name, 5000)
         for step in scenario["steps"]:
             match step["do"]:
-                case "cut":
-                    stack = contextlib.ExitStack()
-                    stack.enter_context(proxy.cut())
-                    threading.Timer(step["ms"] / 1000, stack.close).start()
-                case "lose_replies":
-                    proxy.withholds_replies = True
-                    threading.Timer(step["ms"] / 1000, reconnect, [proxy]).start()
+                case "cut" | "lose_replies":
+                    inject(step, proxy)
+                case "connect":
+                    cpp(endpoints=proxy.endpoint, collection=name, timeout=5000, **step)
+                case "is_own":
+                    assert cpp("get", key=step["key"]) == f"{socket.gethostname()}:{cpp.pid}"
+                case "shut_down":
+                    deadline = time.monotonic() + DEADLINE
+                    cpp(**step)
+                    assert time.monotonic() < deadline
                 case "cancel_lock":
                     assert cpp.fails("lock", key=step["key"], wait=60_000, cancel_after=step["ms"]) == "CANCELLED"
                 case _:
                     result = cpp.result(**step)
                     assert result.get("fails") == step.get("fails"), (step, result)
                     assert "gives" not in step or result["gives"] == step["gives"], (step, result)
-
-
-def reconnect(proxy: Proxy) -> None:
-    with proxy.cut():
-        proxy.withholds_replies = False
 
 
 def refusal(code: str, **fields: str) -> dict[str, object]:
@@ -144,7 +145,8 @@ def test_the_refusal_of_another_request_is_dropped(cpp: Driver) -> None:
 
 
 def test_the_manual_prints_what_it_says(cpp: Driver, node: Node, grid: odgm.Grid) -> None:
-    grid.create_collection("orders", partitions=1, exist_ok=True)
+    for name in "orders", "locks":
+        grid.create_collection(name, partitions=1, exist_ok=True)
     cpp("connect", zenoh=own_session(node.endpoint), collection="default")
     expected = re.findall(r"std::cout.*// (.*)", (REPOSITORY / "docs/build/cpp.md").read_text())
     assert expected and cpp("manual", endpoint=node.endpoint.removeprefix("tcp/")).splitlines() == expected
@@ -167,6 +169,36 @@ def test_values_and_conditions(cpp: Driver, things: odgm.Collection) -> None:
     assert [cpp("increment", key="n", by=-2, rid="A;op=ü%") for _ in range(2)] == [-2, -2]
     cpp("put", key="empty")
     assert cpp("get", key="empty") == ""
+
+
+def test_filters_have_the_operators_of_python(cpp: Driver, things: odgm.Collection) -> None:
+    things.put_many({f"r{number}": {"n": number} for number in range(3)})
+    for operator in "==", "=", "!=", "<", "<=", ">", ">=", "lt":
+        expected = sorted(item.key for item in things.list(where=[("/n", operator, 1)]))
+        assert expected and sorted(cpp("list", where=["/n", operator, 1])) == expected
+    assert cpp.fails("list", where=["/n", "=<", 1]) == "INVALID_PARAMETER"
+
+
+@pytest.mark.parametrize("shape", [{}, {"object_chunks": 1}, {"object_chunks": 2, "strip_prefix": True}])
+def test_captured_keys_have_their_own_names(grid: odgm.Grid, node: Node, shape: dict[str, int]) -> None:
+    prefix = uuid.uuid4().hex
+    fleet = create(grid, partitions=2, capture={"keys": f"{prefix}/**", **shape})
+    names = {prefix + path for path in ("/a", "/a/b", "/a/b/c/d", "/a%2Fb/ü@1\x85\t", "/ab/b")}
+
+    def are_stored() -> bool:
+        for key in names:
+            grid.session.put(key, key)
+        return fleet.count("**") == len(names)
+
+    until(are_stored)
+    with Driver("address") as cpp:
+        cpp.connect(node.endpoint, fleet.name)
+        assert cpp("captured", key="**") == {key: key for key in names}
+        assert sorted(cpp("captured", key=f"{prefix}/*/b")) == [f"{prefix}/a/b", f"{prefix}/ab/b"]
+        for key in names:
+            assert cpp("get", key=key) == cpp("captured_key", key=cpp("stored_key", key=key)) == key
+            cpp("erase", key=key)
+        assert fleet.count("**") == 0 and cpp.fails("stored_key", key="other/a") == "INVALID_KEY"
 
 
 def test_bad_input_is_refused_and_changes_nothing(cpp: Driver, things: odgm.Collection, node: Node) -> None:
@@ -192,7 +224,7 @@ def test_bad_input_is_refused_and_changes_nothing(cpp: Driver, things: odgm.Coll
         assert cpp.fails(key="a", **step) == "INVALID_PARAMETER", step
     assert cpp("list", pattern="**") == []
     assert "too short" in cpp.result("lock", key="a", ttl=1, wait=60_000)["message"]
-    assert cpp.fails("connect", endpoints=f"127.0.0.1:{free_port()}") == "CONNECT"
+    assert cpp.fails("connect", endpoints=f"127.0.0.1:{free_port()}", wait=0) == "CONNECT"
     cpp.connect(node.endpoint, "missing")
     assert {cpp.fails(do, key="a", wait=60_000) for do in ("put", "list", "watch", "lock", "claim")} == {"NO_COLLECTION"}
 

@@ -5,9 +5,9 @@ import contextlib
 from typing import Any
 
 import pytest
-from nodes import Node, Proxy
+from nodes import DEADLINE, Node, Proxy
 from odgm import aio
-from test_scenarios import inject
+from test_scenarios import THIS_PROCESS, inject
 from test_shared_cases import cases
 
 
@@ -23,8 +23,12 @@ async def test_scenarios(node: Node, name: str) -> None:
 async def play(node: Node, collection: str, scenario: dict[str, Any]) -> None:
     kept: dict[str, Any] = {}
     with contextlib.closing(Proxy(node)) as proxy:
-        async with aio.connect(proxy.endpoint, timeout=5) as remote:
-            for step in scenario["steps"]:
+        async with contextlib.AsyncExitStack() as stack:
+            for step in [{"do": "connect", "wait": 5000}, *scenario["steps"]]:
+                if step["do"] == "connect":
+                    opening = aio.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000)
+                    remote = kept["grid"] = await stack.enter_async_context(opening)
+                    continue
                 try:
                     given = await run(step, remote.collection(collection), proxy, kept)
                 except aio.Error as error:
@@ -45,6 +49,18 @@ async def run(step: dict[str, Any], things: aio.Collection, proxy: Proxy, kept: 
             return await things.increment(key)
         case "lock":
             kept[name] = await things.lock(key, **times).acquire()
+        case "touch":
+            await things.touch(key, None)
+        case "locks":
+            kept[key] = [await things.lock(f"{key}{number}", **times).acquire() for number in range(step["count"])]
+        case "is_own":
+            return (item := await things.get(key)) and item.text == THIS_PROCESS
+        case "cancel":
+            with contextlib.suppress(asyncio.CancelledError):
+                async with kept[name]:
+                    raise asyncio.CancelledError
+        case "shut_down":
+            await asyncio.wait_for(kept["grid"].close(), DEADLINE)
         case "cancel_lock":
             with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(things.lock(key, ttl=times["ttl"]).acquire(), seconds)

@@ -60,3 +60,31 @@ def test_closing_an_asyncio_grid_releases_its_claims(node: Node, jobs: odgm.Coll
     asyncio.run(work())
     again = jobs.claim()
     assert again and again.attempt == 1
+
+
+def test_a_lost_claim_raises_but_ends_no_loop(jobs: odgm.Collection) -> None:
+    single = jobs.claim(ttl=600)
+    assert single and single.held
+    with pytest.raises(odgm.Conflict), single:
+        jobs.delete("job/claim")
+    finished: list[bool] = []
+    for job in jobs.claims(ttl=600, wait=0):
+        with job:
+            if not finished:
+                jobs.delete("job/claim")
+        finished.append(job.finished)
+    assert finished == [False, True] and not job.held
+
+
+def test_the_result_of_a_replaced_value_is_not_recorded(jobs: odgm.Collection) -> None:
+    job = next(jobs.claims(ttl=600))
+    jobs.put("job", "corrected")
+    with pytest.raises(odgm.Conflict):
+        job.finish(odgm.Increment("totals/done"))
+    assert jobs.get("totals/done") is None and next(jobs.claims(wait=0)).item.text == "corrected"
+
+
+def test_closing_releases_a_claim_that_nothing_refers_to(node: Node, jobs: odgm.Collection) -> None:
+    with odgm.connect(node.endpoint) as worker:
+        worker.collection(jobs.name).claim(ttl=600)
+    assert next(jobs.claims(wait=0)).attempt == 1

@@ -96,3 +96,8 @@ def test_pip_installs_the_package_from_a_repository(tmp_path: Path) -> None:
 def test_the_package_has_the_version_of_the_nodes() -> None:
     package = (REPOSITORY / "Cargo.toml").read_text().partition("[workspace.package]")[2]
     assert odgm.__version__ == re.findall(r'^version = "(.*)"', package, re.MULTILINE)[0]
+
+
+def test_the_manual_shows_the_tested_worker() -> None:
+    program = (REPOSITORY / "examples/workers/worker.py").read_text().partition("\n\n")[2]
+    assert f"```python\n{program}```" in (REPOSITORY / "docs/build/workers.md").read_text()

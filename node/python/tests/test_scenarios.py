@@ -1,25 +1,48 @@
 """The scenarios that all clients pass. `shard/client/tests/README.md` describes them."""
 
 import contextlib
+import os
+import socket
 import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import odgm
 import pytest
-from nodes import DEADLINE, Proxy
+from nodes import DEADLINE, Node, Proxy
 from test_shared_cases import cases
 
+THIS_PROCESS = f"{socket.gethostname()}:{os.getpid()}"
 
-@pytest.mark.parametrize("scenario", cases("scenarios.json"), ids=lambda scenario: scenario["name"])
-def test_scenario(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> None:
-    play(grid, name, proxy, scenario)
+
+@pytest.fixture(scope="module")
+def runs(node: Node) -> Iterator[dict[str, Future[None]]]:
+    """The scenarios mostly wait, so they run concurrently."""
+
+    def play_alone(name: str, scenario: dict[str, Any]) -> None:
+        with contextlib.closing(Proxy(node)) as proxy:
+            play(grid, name, proxy, scenario)
+        grid.delete_collection(name)
+
+    with odgm.connect(node.endpoint, timeout=DEADLINE) as grid, ThreadPoolExecutor(4) as pool:
+        yield {it["name"]: pool.submit(play_alone, f"scenario-{n}", it) for n, it in enumerate(cases("scenarios.json"))}
+
+
+@pytest.mark.parametrize("scenario", [scenario["name"] for scenario in cases("scenarios.json")])
+def test_scenario(runs: dict[str, Future[None]], scenario: str) -> None:
+    runs[scenario].result()
 
 
 def play(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> None:
     grid.create_collection(name, **scenario["collection"]).count()
     kept: dict[str, Any] = {}
-    with odgm.connect(proxy.endpoint, timeout=5) as remote:
-        for step in scenario["steps"]:
+    with contextlib.ExitStack() as stack:
+        for step in [{"do": "connect", "wait": 5000}, *scenario["steps"]]:
+            if step["do"] == "connect":
+                remote = kept["grid"] = stack.enter_context(odgm.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000))
+                continue
             try:
                 given = run(step, remote.collection(name), proxy, kept)
             except odgm.Refused as error:
@@ -40,6 +63,19 @@ def run(step: dict[str, Any], things: odgm.Collection, proxy: Proxy, kept: dict[
             return things.increment(key)
         case "lock":
             kept[name] = things.lock(key, **times).acquire()
+        case "touch":
+            things.touch(key, None)
+        case "locks":
+            kept[key] = [things.lock(f"{key}{number}", **times).acquire() for number in range(step["count"])]
+        case "is_own":
+            return (item := things.get(key)) and item.text == THIS_PROCESS
+        case "cancel":
+            with contextlib.suppress(SystemExit), kept[name]:
+                raise SystemExit
+        case "shut_down":
+            deadline = time.monotonic() + DEADLINE
+            kept["grid"].close()
+            assert time.monotonic() < deadline
         case "cancel_lock":
             lock = things.lock(key, ttl=times["ttl"])
             threading.Timer(seconds, lock.release).start()
@@ -73,7 +109,9 @@ def inject(step: dict[str, Any], proxy: Proxy) -> None:
         case "cut":
             stack = contextlib.ExitStack()
             stack.enter_context(proxy.cut())
-            threading.Timer(seconds, stack.close).start()
+            timer = threading.Timer(seconds, stack.close)
+            timer.daemon = True
+            timer.start()
         case "lose_replies":
             proxy.withholds_replies = True
             threading.Timer(seconds, reconnect, [proxy]).start()

@@ -35,7 +35,9 @@ public:
 
     std::uint64_t revision() { return known().revision; }
 
-    void renew(const Client& client, const Request& touch) { learn(Stamp(send(client, "/claim", touch, random_rid()))); }
+    void renew(const Client& client, const Request& touch) {
+        learn(Stamp(send(client, "/claim", touch, random_rid())));
+    }
     void finish(const Client& client) { leave(client, "", deletion(), "finish"); }
     void release(const Client& client) { leave(client, "/claim", deletion(), "release"); }
 

@@ -31,7 +31,8 @@ struct ListOptions {
 namespace detail {
 
 inline std::string operator_name(const std::string& op) {
-    const Parameters names{{"==", "eq"}, {"=", "eq"}, {"!=", "ne"}, {"<", "lt"}, {"<=", "le"}, {">", "gt"}, {">=", "ge"}};
+    const Parameters names{{"==", "eq"}, {"=", "eq"}, {"!=", "ne"}, {"<", "lt"},
+                           {"<=", "le"}, {">", "gt"}, {">=", "ge"}};
     return names.count(op) != 0 ? names.at(op) : op;
 }
 
@@ -39,7 +40,8 @@ inline Parameters list_parameters(const ListOptions& options) {
     if (options.page_size < 1 || options.page_size > 1000) invalid("page_size must be 1 to 1000");
     Parameters parameters{{"end", "1"}, {"limit", std::to_string(std::min(options.page_size, options.limit))}};
     Json filters;
-    for (const auto& filter : options.where) filters.push_back({filter.pointer, operator_name(filter.op), filter.value});
+    for (const auto& filter : options.where)
+        filters.push_back({filter.pointer, operator_name(filter.op), filter.value});
     if (!filters.empty()) parameters["where"] = Value(filters).bytes;
     if (options.start) parameters["start"] = *options.start;
     if (options.stop) parameters["stop"] = *options.stop;

@@ -187,11 +187,13 @@ private:
     std::vector<Ending> settle(const std::string& kept) {
         std::vector<Ending> endings;
         for (const auto& entry : std::exchange(unsettled_, {})) {
-            endings.emplace_back(options_.ttl, [partition = entry.first, claim = request(), kept](const Client& client) {
-                const auto claimed = send(client, partition, claim);
-                // After a repartition, a repeat in another partition can name the claim that is kept.
-                if (claimed && claimed->object != kept) claimed->release(client);
-            });
+            endings.emplace_back(options_.ttl,
+                                 [partition = entry.first, claim = request(), kept](const Client& client) {
+                                     const auto claimed = send(client, partition, claim);
+                                     // After a repartition, a repeat in another partition can name the claim that is
+                                     // kept.
+                                     if (claimed && claimed->object != kept) claimed->release(client);
+                                 });
         }
         return endings;
     }

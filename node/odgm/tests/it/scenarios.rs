@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use odgm::{Claim, ClientOptions, Collection, GridClient, Lock, Resumed};
+use odgm::{Claim, ClientOptions, Collection, GridClient, Lock, Login, Resumed};
 use odgm_harness::{DEADLINE, Node};
 use odgm_transport::options::SessionOptions;
 use odgm_transport::tcp_proxy::TcpProxy;
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 struct Run {
     proxy: Arc<TcpProxy>,
+    grid: GridClient,
     things: Collection<'static>,
     locks: HashMap<String, Lock>,
     claims: HashMap<String, Claim>,
@@ -37,7 +38,7 @@ async fn the_rust_client_passes_the_shared_scenarios() {
             .await
             .unwrap();
         let things = grid.collection(&format!("c{number}")).unwrap();
-        let mut run = Run { proxy, things, locks: HashMap::new(), claims: HashMap::new(), watch: None };
+        let mut run = Run { proxy, grid, things, locks: HashMap::new(), claims: HashMap::new(), watch: None };
         for step in scenario["steps"].as_array().unwrap() {
             let outcome = timeout(DEADLINE, Box::pin(run.step(step))).await.unwrap();
             let is_right = match &outcome {
@@ -96,6 +97,24 @@ impl Run {
             "next" => {
                 let (_, event) = self.watch.as_mut().unwrap().next().await?.unwrap();
                 return Ok(json!([event.key.to_string(), String::from_utf8_lossy(&event.found.value)]));
+            }
+            "touch" => drop(things.touch(key, Some(ttl)).await?),
+            "is_own" => {
+                let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+                let own = format!("{}:{}", host.trim(), std::process::id());
+                return Ok(things.get(key).await?.is_some_and(|found| found.value == own).into());
+            }
+            "locks" => {
+                for name in (0..step["count"].as_u64().unwrap()).map(|number| format!("{key}{number}")) {
+                    self.locks.insert(name.clone(), things.lock(&name, ttl).await?);
+                }
+            }
+            "cancel" => drop(self.claims.remove(id).unwrap()),
+            "shut_down" => self.grid.close().await?,
+            "connect" => {
+                self.grid =
+                    GridClient::connect_within(self.proxy.endpoint(), &Login::default(), wait).await?;
+                self.things = self.grid.collection(things.name().as_str())?;
             }
             fault @ ("cut" | "lose_replies") => {
                 let (proxy, lasts) = (self.proxy.clone(), time("ms", 0));
