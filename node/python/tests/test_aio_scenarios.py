@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from nodes import DEADLINE, Node, Proxy
 from odgm import aio
-from test_scenarios import THIS_PROCESS, inject
+from test_scenarios import FIRST_STEP, THIS_PROCESS, inject
 from test_shared_cases import cases
 
 
@@ -24,7 +24,7 @@ async def play(node: Node, collection: str, scenario: dict[str, Any]) -> None:
     kept: dict[str, Any] = {}
     with contextlib.closing(Proxy(node)) as proxy:
         async with contextlib.AsyncExitStack() as stack:
-            for step in [{"do": "connect", "wait": 5000}, *scenario["steps"]]:
+            for step in [FIRST_STEP, *scenario["steps"]]:
                 if step["do"] == "connect":
                     opening = aio.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000)
                     remote = kept["grid"] = await stack.enter_async_context(opening)

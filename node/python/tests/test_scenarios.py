@@ -14,6 +14,7 @@ import pytest
 from nodes import DEADLINE, Node, Proxy
 from test_shared_cases import cases
 
+FIRST_STEP: dict[str, Any] = {"do": "connect", "wait": 5000}
 THIS_PROCESS = f"{socket.gethostname()}:{os.getpid()}"
 
 
@@ -39,7 +40,7 @@ def play(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> 
     grid.create_collection(name, **scenario["collection"]).count()
     kept: dict[str, Any] = {}
     with contextlib.ExitStack() as stack:
-        for step in [{"do": "connect", "wait": 5000}, *scenario["steps"]]:
+        for step in [FIRST_STEP, *scenario["steps"]]:
             if step["do"] == "connect":
                 remote = kept["grid"] = stack.enter_context(odgm.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000))
                 continue
