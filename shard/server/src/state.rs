@@ -14,6 +14,7 @@ mod era;
 pub(crate) mod executor;
 mod expiry;
 pub(crate) mod history;
+mod hold;
 pub mod index;
 #[doc(hidden)]
 pub mod layout;

@@ -20,7 +20,7 @@ use crate::reports::mirrors;
 /// The number of objects that each step of a census may read in all partitions, and at least in each.
 const OBJECTS: usize = 10_000;
 const MIN_OBJECTS: usize = 20;
-/// Maximum number of locks, and of failed items, that are named in all collections.
+/// Maximum number of locks, of claims, and of failed items, that are named in all collections.
 const NAMED: usize = 500;
 /// A result is reused for this multiple of the time that it took, within these bounds.
 const REUSE_FACTOR: u32 = 20;
@@ -100,7 +100,7 @@ fn read(replicas: &[Arc<RunningReplica>], records: &ClusterMap) -> Inventory {
         let (view, time) = (running.replica.state.view(), running.replica.state.log_time());
         let sum = collections.entry(running.collection.clone()).or_default();
         // The storage layer reports its own failures.
-        match Census::take(&view, time.unix_ms, limit) {
+        match Census::take(&view, &time.horizon(0), limit) {
             Ok(census) => sum.add(census),
             Err(_) => (sum.locks.is_partial, sum.queue.is_partial) = (true, true),
         }
@@ -108,10 +108,14 @@ fn read(replicas: &[Arc<RunningReplica>], records: &ClusterMap) -> Inventory {
             (time.unix_ms.saturating_sub(time.ahead_ms), OBJECTS.saturating_sub(found.len()));
         found.extend(mirrors::read(&running.collection, &view, records, now_ms, limit).unwrap_or_default());
     }
-    let naming = collections.values().filter(|census| census.locks.held + census.queue.failed > 0).count();
+    let naming = collections
+        .values()
+        .filter(|census| census.locks.held + census.queue.claimed + census.queue.failed > 0)
+        .count();
     for census in collections.values_mut() {
         census.locks.named.truncate(NAMED.div_ceil(naming.max(1)));
+        census.queue.claims.truncate(NAMED.div_ceil(naming.max(1)));
         census.queue.failures.truncate(NAMED.div_ceil(naming.max(1)));
     }
-    Inventory { collections, mirrors: found }
+    Inventory { taken: odgm_transport::uptime::now(), collections, mirrors: found }
 }

@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::state::census::Census;
@@ -20,6 +21,8 @@ const LISTED: usize = 100;
 /// What is read from the partitions that a node serves.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Inventory {
+    /// The uptime to which the durations of the censuses refer.
+    pub(crate) taken: Duration,
     pub(crate) collections: BTreeMap<CollectionName, Census>,
     pub(crate) mirrors: Vec<Mirror>,
 }
@@ -92,6 +95,7 @@ impl Applications {
     pub(crate) fn redact(&mut self, may_read: impl Fn(&str) -> bool) {
         for (_, census) in self.collections.iter_mut().filter(|(name, _)| !may_read(name.as_str())) {
             (census.locks.named, census.queue.oldest, census.queue.failures) = Default::default();
+            census.queue.claims.clear();
         }
         for mirror in &mut self.mirrors {
             if !may_read(&mirror.collection)

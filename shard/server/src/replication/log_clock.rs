@@ -52,7 +52,7 @@ impl LogTime {
     }
 
     /// Returns the horizon `lag_ms` milliseconds in the past.
-    pub(crate) fn horizon(&self, lag_ms: u64) -> Horizon {
+    pub fn horizon(&self, lag_ms: u64) -> Horizon {
         Horizon { unix_ms: self.unix_ms.saturating_sub(lag_ms), steps: self.steps.clone() }
     }
 

@@ -3,6 +3,7 @@
 
 mod adopt;
 mod claim;
+mod holds;
 mod keys;
 mod lock;
 mod mirror;

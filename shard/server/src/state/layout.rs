@@ -10,6 +10,7 @@
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Index` | `63` … | locks and work queues, see `coordination` |
 //! | `Index` | `65` | the start of the current era, see `era` |
+//! | `Index` | `68` … | how long locks and claims have been held, see `hold` |
 //! | `Index` | `72` … | the last [handoff](super::handoff) from each old partition |
 //! | `Meta` | `counters` | version byte 2, then bincode of the [counters](super::counters) |
 //! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [usage](super::usage) at that revision |

@@ -32,6 +32,7 @@ enum Undo {
     /// `None` if the overlay had no change for the key.
     Value(ObjectKey, Option<Option<Stored>>),
     Deletion(ObjectId, Option<Option<Deletion>>),
+    IndexRow(Bytes, Option<Option<Bytes>>),
 }
 
 /// Uncommitted changes over a view.
@@ -53,7 +54,7 @@ pub(crate) struct Overlay<'a> {
     pub(crate) leaves_entries: bool,
     /// Bytes of existing values that the current log entry has rewritten.
     pub(crate) rewritten_bytes: u64,
-    /// The changed rows of locks and work queues. They are not part of transactions.
+    /// The changed rows of locks and work queues.
     index_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Rows derived from the other rows, in the order in which they were changed.
     derived: WriteBatch,
@@ -200,7 +201,10 @@ impl<'a> Overlay<'a> {
     }
 
     pub(crate) fn set_index_row(&mut self, key: Bytes, row: Option<Bytes>) {
-        self.index_rows.insert(key, row);
+        let before = self.index_rows.insert(key.clone(), row);
+        if let Some(undo) = &mut self.undo {
+            undo.rows.push(Undo::IndexRow(key, before));
+        }
     }
 
     /// Returns the batch of rows derived from the object rows.
@@ -231,6 +235,12 @@ impl<'a> Overlay<'a> {
                     match before {
                         Some(record) => self.values.insert(key, record),
                         None => self.values.remove(&key),
+                    };
+                }
+                Undo::IndexRow(key, before) => {
+                    match before {
+                        Some(row) => self.index_rows.insert(key, row),
+                        None => self.index_rows.remove(&key),
                     };
                 }
                 Undo::Deletion(object, before) => {

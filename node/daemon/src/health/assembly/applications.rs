@@ -41,7 +41,11 @@ pub(crate) async fn document(context: &NodeContext, may_read: impl Fn(&str) -> b
 pub(crate) async fn report(context: &NodeContext) -> Applications {
     let inventory = context.inventory.get(&context.member, READ_TIMEOUT).await;
     let (name, activity) = (&context.member.config.node.name, &context.activity);
-    let Inventory { collections, mut mirrors } = inventory.as_deref().cloned().unwrap_or_default();
+    let Inventory { taken, mut collections, mut mirrors } = inventory.as_deref().cloned().unwrap_or_default();
+    let elapsed = odgm_transport::uptime::now().saturating_sub(taken);
+    for census in collections.values_mut() {
+        census.advance(elapsed.as_millis() as u64);
+    }
     mirrors.extend(activity.syncs.lock().unpoisoned().values().cloned());
     let writes = activity.writes.lock().unpoisoned().summary.as_ref().clone();
     let events = activity.timeline.lock().unpoisoned().events(name, context.member.now());

@@ -20,6 +20,7 @@ impl Executor<'_, '_> {
         }
         let Some(object) = self.oldest_unclaimed()? else { return Ok(Err(Refusal::NothingToClaim)) };
         let done = self.put(claim_key(&object), worker, Some(ttl_ms))?;
+        self.begin_hold(&claim_key(&object));
         let value = Some(self.attempt(&object)?)
             .filter(|attempt| *attempt > 1)
             .map(|attempt| attempt.to_string().into());

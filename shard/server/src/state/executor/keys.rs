@@ -18,6 +18,9 @@ impl Executor<'_, '_> {
         let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
         let (_, time) = self.next();
         let before = self.overlay.head(&key.object)?;
+        if !is_new {
+            self.renew_hold(&key, before, &value)?;
+        }
         let mut head = next_head(before, self.counters);
         let freed = replaced.map_or(0, |value| usage::key_bytes(&key, value.bytes));
         let usage = &mut self.counters.usage;
@@ -42,6 +45,7 @@ impl Executor<'_, '_> {
 
     /// Removes a key that has a value. Removing an object's last key also removes the object.
     pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
+        self.end_hold(&key)?;
         let removed = self.overlay.summary(&key)?;
         let deadline = removed.map_or(0, |value| value.expires_unix_ms);
         let (_, time) = self.next();

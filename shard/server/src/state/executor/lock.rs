@@ -139,8 +139,8 @@ impl Executor<'_, '_> {
     fn grant(&mut self, request: &LockRequest) -> Result<Done> {
         let LockRequest { object, ticket, payload, encoding, ttl_ms, .. } = request.clone();
         let value = Value { payload, encoding, attachment: Some(ticket) };
-        let is_timed = self.counters.upgraded.is_some_and(|upgraded| upgraded.timed_tokens)
-            && self.overlay.head(&object)?.is_none();
+        let is_new = self.overlay.head(&object)?.is_none();
+        let is_timed = is_new && self.counters.upgraded.is_some_and(|upgraded| upgraded.timed_tokens);
         if is_timed {
             self.counters.commit_time = self.counters.commit_time.saturating_add(MICROSECOND);
         }
@@ -153,6 +153,9 @@ impl Executor<'_, '_> {
         if let Some(head) = self.overlay.head(&object)?.filter(|_| self.counters.upgraded.is_some()) {
             let head = Head { is_lock: true, created_revision: done.created_revision, ..head };
             self.overlay.set_head(&object, Some(head), self.counters.format)?;
+            if is_new {
+                self.begin_hold(&own_key(&object));
+            }
         }
         let token = if planted(Bug::TokenFromVersion) { done.version } else { done.created_revision };
         Ok(Done { value: Some(Bytes::from(token.to_string())), ..done })

@@ -111,6 +111,7 @@ impl Executor<'_, '_> {
     /// Removes the row of a key and its deadline, without an event.
     fn discard(&mut self, key: &ObjectKey, summary: Option<Summary>) -> Result<()> {
         let Some(summary) = summary else { return Ok(()) };
+        self.end_hold(key)?;
         expiry::change(self.overlay.derived(), key, summary.expires_unix_ms, 0)?;
         self.overlay.set_value(key, None);
         let usage = &mut self.counters.usage;
