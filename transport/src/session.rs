@@ -1,5 +1,6 @@
 //! The session interface, implemented by both zenoh and the simulated network.
 
+mod client;
 mod source;
 
 use std::fmt::Debug;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+pub use self::client::ConnectedClient;
 pub use self::source::{PublisherId, Source};
 use crate::{KeyExpr, Result};
 
@@ -323,6 +325,11 @@ pub trait Session: Send + Sync + Debug {
     /// Returns the number of other sessions that are connected to this one directly, or 0 if that is unknown.
     fn connections(&self) -> usize {
         0
+    }
+
+    /// Returns those of the [connections](Session::connections) that do not lead to nodes.
+    fn clients(&self) -> Vec<ConnectedClient> {
+        Vec::new()
     }
 
     /// Closes the session and everything declared on it.

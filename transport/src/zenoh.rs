@@ -6,6 +6,7 @@
 //! a whole receive buffer.
 
 mod clients;
+mod connected;
 mod convert;
 mod delivery;
 mod error;
@@ -44,10 +45,10 @@ use self::workarounds::{dialing, presence};
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
-use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Tunnels};
+use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Origins, Tunnels};
 use crate::session::{
-    Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
-    SampleHandler, Session, SourcedHandler,
+    Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
+    Replies, Sample, SampleHandler, Session, SourcedHandler,
 };
 use crate::timer::BoxFuture;
 use crate::unpoisoned::Unpoisoned;
@@ -82,6 +83,7 @@ pub struct ZenohSession {
     tunnels: Tunnels,
     /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
+    origins: Arc<Origins>,
     /// The gateway, if it closes with this session.
     gateway: Option<Gateway>,
     _clients: Option<ClientWatch>,
@@ -138,6 +140,7 @@ impl ZenohSession {
         gateway.forward_to(Backend {
             socket,
             admission,
+            origins: self.origins.clone(),
             lease: std::time::Duration::from_millis(lease_ms),
             is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
             is_node: Box::new(move |id| {
@@ -193,6 +196,7 @@ impl ZenohSession {
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
             socket,
+            origins: Arc::default(),
             gateway,
             companions: Mutex::new(Some(Vec::new())),
         }))
@@ -523,6 +527,10 @@ impl Session for ZenohSession {
     fn connections(&self) -> usize {
         let transports = self.links.transports();
         transports.iter().filter(|(_, it)| it.get_links().is_ok_and(|links| !links.is_empty())).count()
+    }
+
+    fn clients(&self) -> Vec<ConnectedClient> {
+        connected::clients(&self.links, &self.origins)
     }
 
     fn close(&self) -> Result<()> {

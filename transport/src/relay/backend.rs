@@ -9,6 +9,7 @@ use tokio::net::UnixStream;
 use zenoh_protocol::core::ZenohIdProto;
 
 use super::local::LocalSocket;
+use super::origins::Origins;
 
 /// Maps a name to a suffix that is appended to a login name. zenoh sees neither certificates nor ports, so its rules
 /// identify a client by the extended name. Clients must not be able to guess a suffix.
@@ -33,6 +34,7 @@ type IdTest = Box<dyn Fn(ZenohIdProto) -> bool + Send + Sync>;
 pub(crate) struct Backend {
     pub(crate) socket: Arc<LocalSocket>,
     pub(crate) admission: Admission,
+    pub(crate) origins: Arc<Origins>,
     /// The lease that the session announces.
     pub(crate) lease: Duration,
     /// Whether the session has a connection with this id.

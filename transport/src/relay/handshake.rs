@@ -128,7 +128,7 @@ pub(super) async fn log_in_for(
     acceptor: &mut (impl AsyncRead + AsyncWrite + Unpin),
     account: &Account,
     protocol: Protocol,
-) -> io::Result<()> {
+) -> io::Result<Outcome> {
     syn.ext_auth = account::offer();
     let TransportBody::InitAck(mut ack) = Frame::exchange(TransportBody::InitSyn(syn), acceptor).await?
     else {
@@ -145,10 +145,13 @@ pub(super) async fn log_in_for(
     };
     open.ext_auth = login;
     let mut answer = Frame::exchange(TransportBody::OpenSyn(open), acceptor).await?;
-    if let TransportBody::OpenAck(ack) = &mut answer {
+    let outcome = if let TransportBody::OpenAck(ack) = &mut answer {
         ack.ext_auth = None;
-    }
-    Frame::send(answer, opener).await
+        Outcome::Opened
+    } else {
+        Outcome::Closed
+    };
+    Frame::send(answer, opener).await.map(|()| outcome)
 }
 
 /// zenoh closes with this reason when an extension fails, and with others for limits and for malformed messages.

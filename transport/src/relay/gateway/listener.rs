@@ -16,6 +16,7 @@ use crate::options::Mode;
 use crate::relay::account::Account;
 use crate::relay::datagrams::DatagramListener;
 use crate::relay::handshake::{self, Frame, Outcome};
+use crate::relay::origins::Origin;
 use crate::relay::pending::Slot;
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::{Protocol, Route};
@@ -148,7 +149,7 @@ impl Listener {
                 io::Result::Ok((remote, local, certificate::expiry(&chain), has_early_tokens))
             });
             match slot.run(opening).await {
-                Some(Ok((remote, local, expiry, has_early_tokens))) => {
+                Some(Ok((remote, (local, _origin), expiry, has_early_tokens))) => {
                     let copy = |remote| this.shared.copy(remote, local, expiry);
                     match has_early_tokens {
                         true => Box::pin(early_tokens::corrected(remote, copy)).await,
@@ -165,27 +166,26 @@ impl Listener {
         self.shared.connections.spawn(self.shared.closed.clone().run_until_cancelled_owned(serving));
     }
 
-    /// Forwards the zenoh handshake that begins with `init` to the session.
+    /// Forwards the zenoh handshake that begins with `init` to the session. Returns an origin if the session accepts it.
     async fn open(
         &self,
         init: Frame,
         remote: &mut Stream,
         chain: &[CertificateDer<'_>],
         address: SocketAddr,
-    ) -> io::Result<UnixStream> {
+    ) -> io::Result<(UnixStream, Option<Arc<Origin>>)> {
         let backend = self.shared.backend().await?;
         let failures = &self.shared.failures;
+        let certificate = certificate::common_name(chain);
         let suffix = match &self.name {
             Some(name) => backend.admission.listeners.get(name),
-            None => {
-                certificate::common_name(chain).and_then(|name| backend.admission.certificates.get(&name))
-            }
+            None => certificate.as_ref().and_then(|name| backend.admission.certificates.get(name)),
         };
         let mut local = backend.connect().await?;
-        match (init.decode(), suffix) {
-            (Some(TransportBody::InitSyn(syn)), Some(suffix))
-                if self.name.is_some() || syn.ext_auth.is_none() =>
-            {
+        let syn = if let Some(TransportBody::InitSyn(syn)) = init.decode() { Some(syn) } else { None };
+        let id = syn.as_ref().map(|syn| syn.zid);
+        let outcome = match (syn, suffix) {
+            (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
                 // The session would refuse the node itself while this connection lasts.
                 if (backend.is_node)(syn.zid) {
                     failures.refusal(address, "the client has the zenoh id of a node");
@@ -195,7 +195,7 @@ impl Listener {
                     failures.refusal(address, "a listener with fixed roles accepts no user and password");
                 }
                 handshake::log_in_for(syn, remote, &mut local, &Account::of_suffix(suffix), self.protocol)
-                    .await?;
+                    .await?
             }
             _ if self.name.is_some() => return Err(io::ErrorKind::PermissionDenied.into()),
             _ => {
@@ -210,10 +210,13 @@ impl Listener {
                     ),
                     _ => {}
                 };
-                handshake::relay(init, remote, &mut local, suffix.map(String::as_str), report).await?;
+                handshake::relay(init, remote, &mut local, suffix.map(String::as_str), report).await?
             }
-        }
-        Ok(local)
+        };
+        let host = address.ip().to_canonical().to_string();
+        let origin =
+            Origin { address: Route { protocol: self.protocol, host, port: address.port() }, certificate };
+        Ok((local, id.filter(|_| outcome == Outcome::Opened).map(|id| backend.origins.add(id, origin))))
     }
 }
 

@@ -12,6 +12,7 @@ use super::shared::Shared;
 use crate::relay::account::Account;
 use crate::relay::backend::Backend;
 use crate::relay::connect::{Connected, connect};
+use crate::relay::origins::Origin;
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::Route;
 use crate::relay::splice::{self, Side, refused};
@@ -43,7 +44,7 @@ pub(super) struct Outbound {
 }
 
 enum Attempt {
-    Opened(Connected, UnixStream),
+    Opened(Connected, UnixStream, ZenohIdProto),
     /// The two sessions have a connection already. zenoh accepts only one.
     Redundant(ZenohIdProto),
     /// The endpoint leads to this session.
@@ -60,7 +61,9 @@ impl Outbound {
         while let Ok(backend) = self.shared.backend().await {
             let attempt = tokio::time::timeout(OPEN_TIMEOUT, Box::pin(self.attempt(&backend))).await;
             match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(Attempt::Opened((remote, expiry), local)) => {
+                Ok(Attempt::Opened((remote, expiry), local, id)) => {
+                    let _origin =
+                        backend.origins.add(id, Origin { address: self.route.clone(), certificate: None });
                     tracing::info!(endpoint, remote = ?self.remote, "connected");
                     logged = None;
                     self.shared.copy(remote, local, expiry).await;
@@ -113,8 +116,9 @@ impl Outbound {
         }
         let mut socket = backend.connect().await?;
         let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
+        let id = remote.ack.zid;
         splice::join(local, remote, backend.lease).await?;
-        Ok(Attempt::Opened((stream, expiry), socket))
+        Ok(Attempt::Opened((stream, expiry), socket, id))
     }
 
     /// Returns why the session that has answered is not of the expected kind.

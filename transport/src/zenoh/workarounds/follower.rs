@@ -4,6 +4,8 @@
 //! Upstream cause: zenoh describes the other end of a transport (`TransportPeer`) by its id, mode and links, but
 //! not by its process.
 
+use std::collections::VecDeque;
+
 /// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
 /// bit, which identifies the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,4 +43,23 @@ pub(crate) fn replacement(follower: u128, random: u128) -> u128 {
 /// Returns whether two ids belong to one session, or to its replacements.
 pub(crate) fn is_same(one: u128, other: u128) -> bool {
     (one ^ other) & !GENERATION == 0
+}
+
+/// The processes whose leading sessions have connected most recently. Their followers may stay connected for longer.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Processes(VecDeque<u128>);
+
+impl Processes {
+    const REMEMBERED: usize = 256;
+
+    pub(crate) fn add(&mut self, leader: u128) {
+        self.0.retain(|known| *known != leader);
+        self.0.truncate(Self::REMEMBERED - 1);
+        self.0.push_front(leader);
+    }
+
+    pub(crate) fn has_follower(&self, id: u128) -> bool {
+        let leaders = [Follower::Clients.of(id), Follower::Dialer.of(id)];
+        self.0.iter().any(|known| leaders.iter().any(|leader| is_same(*known, *leader)))
+    }
 }

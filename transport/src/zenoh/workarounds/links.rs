@@ -35,7 +35,7 @@ use zenoh_transport::{
     TransportEventHandler, TransportMulticastEventHandler, TransportPeer, TransportPeerEventHandler,
 };
 
-use super::follower::{Follower, is_same};
+use super::follower::{Follower, Processes, is_same};
 use super::succession::{self, Succession, Tenure};
 use crate::endpoint;
 use crate::endpoint::LOCAL_PROTOCOL;
@@ -66,6 +66,7 @@ pub(crate) struct Opened {
 #[derive(Default)]
 pub(crate) struct TransportGuard {
     last: Arc<Last>,
+    met: Mutex<Processes>,
     succession: Arc<Succession>,
     /// Accepted names in peer certificates. If empty, any name is accepted.
     certified: Arc<[String]>,
@@ -130,6 +131,15 @@ impl TransportGuard {
     pub(crate) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
         let last = self.last.lock().unpoisoned();
         last.iter().map(|(peer, (transport, _))| (*peer, transport.clone())).collect()
+    }
+
+    /// Returns the transports with other processes than the nodes that the leading session has met, and when each opened.
+    pub(crate) fn without_nodes(&self) -> Vec<(TransportUnicast, Instant)> {
+        let leader = self.leader.get().and_then(|(_, leader)| leader.upgrade());
+        let nodes = leader.map(|leader| leader.met.lock().unpoisoned().clone()).unwrap_or_default();
+        let all = self.last.lock().unpoisoned().clone();
+        let is_node = |id| nodes.has_follower(id) || self.leader_has(id) == Some(true);
+        all.into_iter().filter(|(id, _)| !is_node(number(id))).map(|(_, found)| found).collect()
     }
 
     /// Returns the endpoints that were removed from the connect list, and that zenoh may still be dialing. The
@@ -222,6 +232,7 @@ impl TransportEventHandler for TransportGuard {
             // zenoh opens a second transport with a peer only if the first one is not registered.
             tokio::spawn(async move { end(&unregistered).await });
         }
+        self.met.lock().unpoisoned().add(number(&peer.zid));
         let mut tenure = self.succession.begin(&peer);
         if tenure.refusal.is_none() && peer.whatami != WhatAmI::Client {
             // Until it has our declarations, the peer sends us every request, also those that another node serves.

@@ -1,0 +1,23 @@
+//! The description of a session that is connected to a node.
+
+use std::time::Duration;
+
+use crate::options::Mode;
+
+/// A directly connected session that does not belong to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectedClient {
+    /// Its zenoh id, in hexadecimal.
+    pub id: String,
+    /// Its role in the network.
+    pub mode: Mode,
+    /// Its end of the connection, such as `tls/10.0.0.7:50312`. A Unix socket has none.
+    pub address: Option<String>,
+    /// The name under which it is logged in. It may end with a secret [suffix](crate::relay::Aliases).
+    pub login: Option<String>,
+    /// The common name of its certificate.
+    pub certificate: Option<String>,
+    /// The time since it connected.
+    pub age: Duration,
+}
