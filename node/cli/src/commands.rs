@@ -26,6 +26,7 @@ mod messages;
 mod mirror;
 mod objects;
 mod progress;
+mod put_back;
 mod recover;
 mod repartition;
 mod restore;
@@ -165,7 +166,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
 fn takes_one_rid(command: &Command) -> bool {
     match command {
         Command::Delete(delete) => matches!(delete.keys.as_slice(), [key] if key.key().is_some()),
-        Command::Snapshot(_) | Command::Fleet { .. } => false,
+        Command::Snapshot(_) | Command::PutBack(_) | Command::Fleet { .. } => false,
         _ => true,
     }
 }
@@ -185,6 +186,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         Command::Increment(increment) => objects::increment(client, format, increment).await,
         Command::Touch(touch) => objects::touch(client, format, touch).await,
         Command::Merge(merge) => objects::merge(client, format, merge).await,
+        Command::PutBack(arguments) => Box::pin(put_back::run(client, format, arguments)).await,
         Command::List(list) => list::list(client, format, list).await,
         Command::Watch(watch) => watch::watch(client, format, watch).await,
         Command::History(history) => watch::history(client, format, history).await,

@@ -13,6 +13,7 @@ mod lists;
 mod lock;
 mod mirror;
 mod objects;
+mod put_back;
 mod records;
 mod recover;
 mod ros;
@@ -45,6 +46,7 @@ pub(super) use lists::{History, List, WatchArguments};
 pub(super) use lock::{Lock, LockedCommand};
 pub(super) use mirror::{Mirror, SyncArguments};
 pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
+pub(super) use put_back::PutBack;
 pub(super) use records::*;
 pub(super) use recover::Recover;
 pub(super) use ros::RosTopics;
@@ -196,6 +198,8 @@ pub enum Command {
     /// Run a command that is killed when its parent exits.
     #[command(hide = true)]
     LockedCommand(LockedCommand),
+    /// Return failed items to their work queue.
+    PutBack(PutBack),
     /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
     #[command(visible_alias = "ls")]
     List(List),

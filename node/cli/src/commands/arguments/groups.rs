@@ -9,7 +9,7 @@ use clap::builder::StyledStr;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a node", &["demo", "start", "config"]),
     ("Read and write", &["get", "put", "delete", "list", "merge", "increment", "touch", "txn"]),
-    ("Follow and coordinate", &["watch", "history", "lock"]),
+    ("Follow and coordinate", &["watch", "history", "lock", "put-back"]),
     ("Move data", &["sync", "mirror", "fleet", "import", "export"]),
     ("Administer a cluster", &["status", "collection", "cluster", "node", "shard", "meta", "access"]),
     ("Back up and repair", &["backup", "restore", "snapshot", "doctor", "recover"]),

@@ -23,6 +23,8 @@ const EXAMPLES: &[&str] = &[
     "merge robots/r7 '{\"battery\":80,\"error\":null}'",
     "lock locks/dock1 --ttl 10s -- ./dock.sh",
     "lock locks/leader --holder robot7 --wait 1m",
+    "put-back orders/order-11",
+    "put-back --all orders",
     "list 'users/a$*' --values --limit 10",
     "list users --index age --ge 20 --lt 40",
     "list robots --where '/battery<20' --where /status=idle",
