@@ -18,7 +18,8 @@ import odgm
 import pytest
 import zenoh
 from nodes import DEADLINE, Node, free_port, prepare_cluster, running, until
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+from test_access import make_certificates
 
 MARKUP = "<img src=x onerror=alert(1)>"
 LONG_ID = "a-long-name" * 12
@@ -73,6 +74,31 @@ def take(queue: odgm.Collection, **retries: Any) -> odgm.Claim:
 
 
 @pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
+
+
+@contextlib.contextmanager
+def new_page(browser: Browser) -> Iterator[Page]:
+    errors: list[str] = []
+    with browser.new_page() as page:
+        page.set_default_timeout(DEADLINE * 1000)
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        yield page
+        assert not errors
+
+
+def check_layout(page: Page, name: str) -> None:
+    for width in 390, 1280:
+        page.set_viewport_size({"width": width, "height": 800})
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, name
+        for theme in ("light", "dark") if (directory := os.environ.get("SCREENSHOTS")) else ():
+            page.screenshot(path=f"{directory}/{name}-{width}-{theme}.png", full_page=True)
+            page.get_by_role("button", name="theme").click()
+
+
+@pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
     """The last node does not serve its data over HTTP."""
     nodes = prepare_cluster(tmp_path_factory.mktemp("cluster"), *(it | {"replicas": 3} for it in COLLECTIONS))
@@ -98,7 +124,7 @@ def grid(nodes: list[Node], session: zenoh.Session) -> Iterator[odgm.Grid]:
             orders.put(f"order-{number}", "two pallets")
         take(orders, max_attempts=1).fail(f"no such shelf: {MARKUP}")
         take(orders, retry_delay=3600).fail("blocked")
-        take(orders)
+        take(orders, worker=f"picker {MARKUP}")
         nodes[0].set_site(nodes[0].endpoint)
         nodes[0].run("mirror", "orders", "--to", "site", "--as", "archive", "--objects", "order-", "--once")
         assert nodes[0].run("backup", str(nodes[0].directory / "backup"), "orders")["recorded"]
@@ -111,6 +137,19 @@ def session(nodes: list[Node]) -> Iterator[zenoh.Session]:
     quiet = {"scouting": {"multicast": {"enabled": False}}}
     with zenoh.open(zenoh.Config.from_json5(json.dumps(config | quiet))) as session:
         yield session
+
+
+@pytest.fixture
+def jobs(grid: odgm.Grid) -> Iterator[odgm.Collection]:
+    name = f"jobs-{uuid.uuid4().hex[:4]}"
+    yield grid.create_collection(name, partitions=2, replicas=3)
+    grid.delete_collection(name)
+
+
+def set_aside(queue: odgm.Collection, *ids: str) -> None:
+    queue.put_many(dict.fromkeys(ids, "work"))
+    queue.put_many({f"{id}/claim.failed": {"attempts": 3, "reason": "jammed"} for id in ids})
+    assert queue.claim(wait=0) is None
 
 
 def overfill(session: zenoh.Session) -> None:
@@ -197,7 +236,7 @@ def test_a_backup_of_other_data_is_not_recorded(nodes: list[Node], grid: odgm.Gr
 
 
 def test_a_node_without_http_data_shows_only_figures(nodes: list[Node], grid: odgm.Grid) -> None:
-    names = "gate", "robot7", "robot8", "order-", "shelf", nodes[0].endpoint
+    names = "gate", "robot7", "robot8", "order-", "shelf", "picker", nodes[0].endpoint
     until(lambda: all(name in json.dumps(report(nodes[0])) for name in names))
 
     def is_complete() -> bool:
@@ -208,62 +247,158 @@ def test_a_node_without_http_data_shows_only_figures(nodes: list[Node], grid: od
     until(is_complete)
 
 
-def test_the_console_shows_the_application(nodes: list[Node], grid: odgm.Grid, session: zenoh.Session) -> None:
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
-        page, errors = browser.new_page(), []
-        page.set_default_timeout(DEADLINE * 1000)
-        page.on("pageerror", lambda error: errors.append(str(error)))
-
-        def check_layout(name: str) -> None:
-            for width in 390, 1280:
-                page.set_viewport_size({"width": width, "height": 800})
-                assert page.evaluate("document.documentElement.scrollWidth") <= width, name
-                for theme in ("light", "dark") if (directory := os.environ.get("SCREENSHOTS")) else ():
-                    page.screenshot(path=f"{directory}/{name}-{width}-{theme}.png", full_page=True)
-                    page.get_by_role("button", name="theme").click()
-
+def test_the_console_shows_the_application(
+    nodes: list[Node], grid: odgm.Grid, session: zenoh.Session, browser: Browser
+) -> None:
+    with new_page(browser) as page:
         page.goto(nodes[1].url)
         overfill(session)
         expect(page.locator(".health")).to_contain_text("collection docks dropped captured samples")
         expect(page.get_by_role("img", name="Samples per second")).to_be_visible()
-        check_layout("losses")
+        check_layout(page, "losses")
         overfill(session)
         page.get_by_role("link", name="Applications").click()
         for table, cells in {
             "Refused writes": ["docks", "quota: "],
-            "Locks": ["locks/gate", "robot7", f"robot8, {MARKUP}", "2", LONG_ID, "éé…"],
+            "Locks": ["locks/gate", "robot7", f"robot8, {MARKUP}", "2", "since", LONG_ID, "éé…"],
             "Work queues": ["orders", "order-10", "3", "1", "1", "1"],
             "Failed items": ["orders/order-7", MARKUP, "1"],
+            "Claimed items": ["orders/order-9", f"picker {MARKUP}", "since", "min"],
             "Captures": ["docks", "dock/**", "quota: ", "fleet"],
             "Mirrors and syncs": ["archive/order-", "mirror", nodes[0].endpoint],
             "Last backups": ["orders", "6"],
         }.items():
             expect(page.get_by_role("table", name=table).locator("td")).to_contain_text(cells)
-        check_layout("applications")
+        check_layout(page, "applications")
         page.get_by_title("List all failed items").click()
         expect(page.locator("tbody tr")).to_have_text([re.compile("order-7/claim.failed")])
         # Only the newest slow requests are shown, and on a busy machine reads are slow too.
         grid.collection("fleet").put("recent", "1")
         page.get_by_role("link", name="Activity").click()
         expect(page.get_by_role("table", name="Slow requests")).to_contain_text("write")
-        check_layout("activity")
+        check_layout(page, "activity")
         page.goto(f"{nodes[2].url}/#/activity?all=events")
         expect(page.get_by_role("list", name="Timeline")).to_contain_text("collection orders was backed up")
         page.get_by_role("link", name="Applications").click()
         expect(page.get_by_role("table", name="Locks")).to_contain_text("2 locks in locks")
-        check_layout("hidden")
-        assert not errors
+        check_layout(page, "hidden")
 
 
-def test_the_console_shows_the_fleet(nodes: list[Node], session: zenoh.Session) -> None:
+def test_ages_survive_renewals_and_changes_of_leader(
+    nodes: list[Node], grid: odgm.Grid, jobs: odgm.Collection
+) -> None:
+    def held_since(worker: str) -> list[tuple[float, float]]:
+        """Returns the earliest and the latest start that the report allows, for the lock and the claim."""
+        found: list[tuple[float, float]] = []
+
+        def has_both() -> bool:
+            asked, census = time.monotonic(), report(nodes[1], "collections", jobs.name)
+            holds = census and census["locks"]["named"] + census["queue"]["claims"]
+            times = [it["times"] for it in holds if worker in (it.get("holder"), it.get("worker"))]
+            assert all(it["is_exact"] for it in times)
+            found[:] = [(asked - it["held_ms"] / 1000, time.monotonic() - it["held_ms"] / 1000) for it in times]
+            return len(found) == 2
+
+        until(has_both)
+        return found
+
+    jobs.put("job", "work")
+    with jobs.lock("dock", ttl=3600, holder="first"):
+        claim, granted = take(jobs, worker="first"), time.monotonic()
+        until(lambda: time.monotonic() > granted + 2)
+        claim.renew()
+        jobs.touch("dock", ttl=3600)
+        for partition in 0, 1:
+            grid.admin(f"shards/{jobs.name}/{partition}", "transfer")
+        assert all(earliest < granted + 1 for earliest, _ in held_since("first"))
+        claim.release()
+    released = time.monotonic()
+    with jobs.lock("dock", ttl=3600, holder="second"), take(jobs, worker="second"):
+        assert all(latest > released - 1 for _, latest in held_since("second"))
+
+
+def test_a_command_puts_failed_items_back(nodes: list[Node], jobs: odgm.Collection) -> None:
+    set_aside(jobs, "a", "b", "c", "d")
+    for wrong in [], [jobs.name], [f"{jobs.name}/*"], [f"{jobs.name}/a", "--all", jobs.name]:
+        nodes[0].run("put-back", *wrong, code=2)
+    assert nodes[0].run("put-back", f"{jobs.name}/b") == {"put_back": 1}
+    assert "not a failed item" in nodes[0].run("put-back", f"{jobs.name}/b", code=1)
+    with take(jobs) as job:
+        assert job.key == "b"
+    assert [nodes[0].run("put-back", "--all", jobs.name)["put_back"] for _ in range(2)] == [3, 0]
+    assert jobs.count() == 3
+
+
+def test_buttons_put_failed_items_back(nodes: list[Node], jobs: odgm.Collection, browser: Browser) -> None:
+    set_aside(jobs, "..", "50%2F é", MARKUP, *(f"job-{number}" for number in range(52)))
+    with new_page(browser) as page:
+        page.goto(f"{nodes[1].url}/#/applications")
+        outcome, button = page.locator("#outcome"), page.get_by_role("button", name=f"Put back {jobs.name}/..")
+        page.route("**/*if_present*", lambda route: route.abort(), times=1)
+        button.click()
+        expect(outcome).to_contain_text("Failed to put back. The node does not respond.")
+        button.click()
+        expect(outcome).to_contain_text(f"Put back {jobs.name}/..")
+        expect(button).to_have_count(0)
+        # The focus must not pass to the next item.
+        page.keyboard.press("Enter")
+        page.get_by_role("button", name=f"Put back all in {jobs.name}").click()
+        expect(outcome).to_contain_text(f"Put back 54 items in {jobs.name}.")
+        expect(page.get_by_role("table", name="Failed items").locator("tbody tr")).to_have_count(1)
+        check_layout(page, "put-back")
+    assert (list(jobs.failed()), jobs.count()) == ([], 55)
+
+
+def test_the_console_shows_clients_but_no_nodes(nodes: list[Node], session: zenoh.Session, browser: Browser) -> None:
+    config = {"mode": "peer", "connect": {"endpoints": [nodes[2].endpoint]}, "listen": {"endpoints": []}}
+    quiet = {"scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}}}
+    with new_page(browser) as page:
+        page.goto(nodes[1].url)
+        page.get_by_role("link", name="Clients").click()
+        expect(page.get_by_role("table", name="odgm-0")).to_contain_text(str(session.zid()))
+        with zenoh.open(zenoh.Config.from_json5(json.dumps(config | quiet))) as peer:
+            cells = ["tcp/127.0.0.1:", "no login", "peer", str(peer.zid()), "since"]
+            expect(page.get_by_role("table", name="odgm-2: 1 client").locator("td")).to_contain_text(cells)
+            check_layout(page, "clients")
+        expect(page.get_by_role("heading", name="odgm-2: 0 clients")).to_be_visible()
+        page.goto(f"{nodes[2].url}/#/clients")
+        expect(page.get_by_text("The details are hidden")).to_be_visible()
+        assert "tcp/" not in nodes[2].http("/console/clients")
+
+
+def test_clients_behind_the_relay_have_addresses_and_users(tmp_path: Path) -> None:
+    make_certificates(tmp_path)
+    ca, cert, key = (tmp_path / file for file in ("ca.pem", "gate.pem", "gate.key"))
+    node, secure, open_port = Node(tmp_path), f"tls/127.0.0.1:{free_port()}", f"tcp/127.0.0.1:{free_port()}"
+    files = {"root_ca_certificate": "ca.pem", "listen_certificate": "node.pem", "listen_private_key": "node.key"}
+    tls = {"enable_mtls": True, **{setting: str(tmp_path / file) for setting, file in files.items()}}
+    node.config["zenoh"] = {"listen": [secure], "config": {"transport": {"link": {"tls": tls}}}}
+    node.config["access"] = {
+        "users": {"admin": {"password": "password of admin", "roles": ["admin"]}},
+        "certificates": {"gate": ["reader"]},
+        "listeners": {open_port: ["reader"]},
+    }
+
+    def listed() -> list[tuple[str, str | None, str | None]]:
+        [found] = json.loads(fetch(node, "/console/clients", user="admin")[1])["nodes"]
+        return [(str(it["address"]).split(":")[0], it["user"], it["certificate"]) for it in found["listed"]]
+
+    with running([node]):
+        with (
+            odgm.connect(secure, cacert=ca, cert=cert, key=key, user="admin", password="password of admin"),
+            odgm.connect(secure, cacert=ca, cert=cert, key=key),
+            odgm.connect(open_port),
+        ):
+            encrypted = [("tls/127.0.0.1", user, "gate") for user in (None, "admin")]
+            until(lambda: listed() == [("tcp/127.0.0.1", None, None), *encrypted])
+        until(lambda: listed() == [])
+
+
+def test_the_console_shows_the_fleet(nodes: list[Node], session: zenoh.Session, browser: Browser) -> None:
     sync = {"secret": "7" * 32, "name": MARKUP, "kind": "sync", "version": "9.9.9", "lag_ms": 7_200_000}
     payload = json.dumps(sync | {"conflicts": 5, "refused": 1, "refused_keys": [f"r9:{LONG_ID}"], "problem": "r9:map"})
     until(lambda: any(reply.ok for reply in session.get("odgm/@fleet/orders/r9:", payload=payload)))
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
-        page, errors = browser.new_page(), []
-        page.on("pageerror", lambda error: errors.append(str(error)))
+    with new_page(browser) as page:
         row = page.get_by_role("table", name="Robots").get_by_role("row").filter(has_text=MARKUP)
         page.goto(f"{nodes[1].url}/#/applications")
         expect(page.get_by_role("heading", name="Applications")).to_be_visible()
@@ -276,7 +411,6 @@ def test_the_console_shows_the_fleet(nodes: list[Node], session: zenoh.Session) 
         page.goto(f"{nodes[2].url}/#/fleet")
         expect(row).to_contain_text("the problem is hidden")
         assert "r9:" not in nodes[2].http("/console/fleet") + "".join(node.http("/metrics") for node in nodes)
-        assert not errors
 
 
 def test_syncs_show_on_the_robot(nodes: list[Node], tmp_path: Path) -> None:
@@ -310,3 +444,10 @@ def test_roles_decide_who_sees_ids(tmp_path: Path) -> None:
             status, text = fetch(node, "/console/applications", user=user)
             assert (status, "secret" in text, '"held":1' in text) == (expected, False, expected == 200), user
             assert fetch(node, "/console/fleet", user=user)[0] == expected, user
+            assert fetch(node, "/console/clients", user=user)[0] == expected, user
+        assert fetch(node, "/odgm/@cmd/default/*/job/claim.failed?op=put", "{}", "admin")[0] < 300
+        for user, allowed, code in ("owner", [], 1), ("admin", ["default"], 0):
+            assert json.loads(fetch(node, "/console/applications", user=user)[1])["may_put_back"] == allowed
+            (password := tmp_path / user).write_text(f"password of {user}")
+            result = node.run("put-back", "default/job", "--user", user, "--password-file", str(password), code=code)
+            assert ("FORBIDDEN" if code else "put_back") in result

@@ -4,8 +4,10 @@ import { activity } from "./activity.js";
 import { hasLogin, json, setLogin, sleep } from "./api.js";
 import { applications } from "./applications.js";
 import { browse } from "./browse.js";
+import { clients } from "./clients.js";
 import { collections } from "./collections.js";
 import { card, empty, failure, fill, h, update } from "./dom.js";
+import { putBackOnClick } from "./failed.js";
 import { fleet } from "./fleet.js";
 import { logIn } from "./login.js";
 import { object } from "./object.js";
@@ -28,8 +30,8 @@ const THEME = "odgm.theme";
 /** These views are functions of the overview, and are drawn again at each poll. */
 const LIVE = new Map(Object.entries({ overview, partitions, collections }));
 /** These also need a report, which the nodes assemble only while such a view is open. */
-const REPORTS = new Map(Object.entries({ applications, activity, fleet }));
-const SOURCES = { applications: "console/applications", activity: "console/applications", fleet: "console/fleet" };
+const REPORTS = new Map(Object.entries({ applications, activity, clients, fleet }));
+const SOURCES = { applications: "console/applications", activity: "console/applications", clients: "console/clients", fleet: "console/fleet" };
 const DATA = new Map(Object.entries({ browse, object, tail }));
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", offline: "bad" };
 
@@ -76,6 +78,7 @@ function open() {
   }
   const focused = main.contains(document.activeElement) ? document.activeElement : null;
   fill(main);
+  fill(document.getElementById("outcome"));
   if (DATA.has(name) && session.data === "off") {
     const setting = h("code", {}, "http.data: true");
     fill(main, card(null, empty("This node does not serve its data over HTTP. Set ", setting, " to browse it here.")));
@@ -95,7 +98,7 @@ async function poll() {
     const [signal, source] = [AbortSignal.timeout(5000), SOURCES[place()[0]]];
     const [cluster, report] = await Promise.all([json("console/overview", signal), source && json(source, signal)]);
     // The view may have changed during the requests.
-    if (source === SOURCES[place()[0]]) state.reports = source ? { [source]: report } : {};
+    if (source === SOURCES[place()[0]]) state.reports = source ? { [source]: { ...report, received: Date.now() } } : {};
     Object.assign(state, { cluster, error: undefined });
   } catch (error) {
     if (error.status === 401) location.reload();
@@ -128,6 +131,7 @@ const textContent = state.session.user ? `Sign out ${state.session.user}` : "Sig
 Object.assign(document.getElementById("logout"), { hidden: !hasLogin(), textContent });
 await poll();
 addEventListener("hashchange", open);
+main.addEventListener("click", (event) => putBackOnClick(state.session.root, event));
 open();
 for (;;) {
   await sleep(POLL_MS);

@@ -1,11 +1,18 @@
 // The locks and the work queues.
 
 import { h, route } from "./dom.js";
+import { failedItems } from "./failed.js";
 import { count, counted, duration } from "./format.js";
-import { hiddenNote, note, objectLink, section, since } from "./report.js";
+import { age, hiddenNote, note, objectLink, section, since } from "./report.js";
 
 /** @type {(value: string) => HTMLElement} */
 const caller = (value) => (value ? h("code", {}, value) : h("small", {}, "unnamed"));
+
+/** @type {(report: any, times: any) => any} */
+function heldFor(report, times) {
+  if (!times) return "unknown";
+  return times.is_exact ? age(report, times.held_ms) : `at least ${duration(times.held_ms)}`;
+}
 
 /** @type {(report: any) => HTMLElement} */
 export function locks(report) {
@@ -13,27 +20,28 @@ export function locks(report) {
   const partial = all.filter((it) => it.is_partial).map(({ name }) => name);
   return section(
     "Locks",
-    ["Lock", "Holder", "Next in line", "#Waiting", "#Token", "#Expires in"],
-    all.flatMap((collection) => lockRows(collection, report.unix_ms)),
+    ["Lock", "Holder", "Next in line", "#Waiting", "#Token", "#Held for", "#Expires in"],
+    all.flatMap((collection) => lockRows(collection, report)),
     partial.length ? "No lock was found." : "No lock is held.",
     partial.length > 0 && note(`Only the keys that expire next were searched in ${partial.join(", ")}, which may have more locks.`),
     all.some(({ held, named }) => held > 0 && named.length === 0) && hiddenNote(),
   );
 }
 
-/** @type {(collection: any, now: number) => any[][]} */
-function lockRows({ name, held, waiting, named }, now) {
+/** @type {(collection: any, report: any) => any[][]} */
+function lockRows({ name, held, waiting, named }, report) {
   const rows = named.map((lock) => [
     objectLink(name, lock.object),
     caller(lock.holder),
     [lock.waiters.map((waiter, index) => [index > 0 && ", ", caller(waiter)]), lock.waiting > lock.waiters.length && " …"],
     count(lock.waiting),
     String(lock.token),
-    duration(Math.max(lock.expires_unix_ms - now, 0)),
+    heldFor(report, lock.times),
+    duration(lock.times?.left_ms ?? Math.max(lock.expires_unix_ms - report.unix_ms, 0)),
   ]);
   const others = `${counted(held - named.length, named.length ? "more lock" : "lock")} in ${name}`;
   const theirWaiters = named.reduce((left, lock) => left - lock.waiting, waiting);
-  return held > named.length ? [...rows, [others, null, null, count(theirWaiters), null, null]] : rows;
+  return held > named.length ? [...rows, [others, null, null, count(theirWaiters), null, null, null]] : rows;
 }
 
 /** @type {(report: any) => (HTMLElement | false)[]} */
@@ -47,15 +55,11 @@ export function queues(report) {
       oldest && objectLink(name, oldest, oldest),
       oldest_unix_ms && since(report, oldest_unix_ms),
       `${is_partial ? "≈ " : ""}${count(ready)}`,
-      atLeast(claimed),
+      claimed > 0 ? claimsLink(name, atLeast(claimed)) : atLeast(claimed),
       atLeast(delayed),
       failed > 0 || is_partial ? h("a", { href, class: failed > 0 && "alarm", title: "List all failed items" }, atLeast(failed)) : "0",
     ];
   };
-  const failures = all.flatMap(({ name, failures }) =>
-    failures.map(([id, { attempts, reason }]) => [objectLink(name, `${id}/claim.failed`, `${name}/${id}`), reason, count(attempts)]),
-  );
-  const putBack = note("To put an item back, open it and delete its entry ", h("code", {}, "claim.failed"), ".");
   return [
     section(
       "Work queues",
@@ -65,6 +69,21 @@ export function queues(report) {
       all.some((it) => it.is_partial) && note("≈ and ≥ mark a queue that is too long to be examined completely."),
       all.some((it) => (it.oldest_unix_ms && !it.oldest) || (it.failed && !it.failures.length)) && hiddenNote(),
     ),
-    failures.length > 0 && section("Failed items", ["Item", "Reason", "#Attempts"], failures, "", putBack),
+    // The claims change often, and would move the buttons below them.
+    h("div", {}, failedItems(all, report)),
+    all.length > 0 && claimedItems(all, report),
   ];
+}
+
+/** @type {(collection: string, text: string) => HTMLElement} */
+const claimsLink = (collection, text) => h("a", { href: route("browse", { collection, pattern: "*/claim" }), title: "List all claims" }, text);
+
+/** @type {(queues: any[], report: any) => HTMLElement} */
+function claimedItems(queues, report) {
+  const rows = queues.flatMap(({ name, claimed, claims = [] }) => {
+    const named = claims.map(({ object, worker, times }) => [objectLink(name, object), caller(worker), heldFor(report, times), duration(times.left_ms)]);
+    const others = `${counted(claimed - named.length, named.length ? "more item" : "item")} in ${name}`;
+    return claimed > named.length ? [...named, [claimsLink(name, others), null, null, null]] : named;
+  });
+  return section("Claimed items", ["Item", "Worker", "#Claimed for", "#Expires in"], rows, "No worker holds an item.");
 }

@@ -36,7 +36,8 @@ export function fill(element, ...children) {
 
 /**
  * Like `fill`, but keeps the nodes that have not changed, and with them the focus, the selection and the scroll
- * position. The children must have no listeners.
+ * position. The children must have no listeners. An element is never reused for another `data-key`, so a focused or
+ * pressed button keeps its meaning.
  * @type {(element: Element, ...children: Child[]) => void}
  */
 export function update(element, ...children) {
@@ -51,7 +52,7 @@ function patchChildren(shown, wanted) {
     const old = before[index];
     if (!old) {
       shown.append(next);
-    } else if (old instanceof Element && old.nodeName === next.nodeName) {
+    } else if (old instanceof Element && old.nodeName === next.nodeName && old.dataset.key === next.dataset.key) {
       if (!old.isEqualNode(next)) patch(old, next);
     } else if (!old.isEqualNode(next)) {
       old.replaceWith(next);

@@ -1,7 +1,7 @@
 // What the views of the applications' report have in common.
 
 import { card, h, route, table } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, timestamp } from "./format.js";
 
 /**
  * A card with a table, or with the text `none` if there are no rows.
@@ -26,6 +26,12 @@ export const hiddenNote = () =>
  * @type {(report: any, unixMs: number) => string}
  */
 export const since = (report, unixMs) => duration(Math.max(report.unix_ms - unixMs, 0));
+
+/**
+ * A duration up to now, and the minute of its start by the clock of the browser, since that of a node may be wrong.
+ * @type {(report: any, ms: number) => any[]}
+ */
+export const age = (report, ms) => [duration(ms), h("small", {}, ` since ${timestamp(report.received - ms).replace(/:\d\d$/, "")}`)];
 
 /** @type {(cluster: any, report: any) => HTMLElement} */
 export function missingNodes(cluster, report) {

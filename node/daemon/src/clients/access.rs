@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use self::aliases::Classes;
+pub(crate) use self::aliases::user_of;
 pub(crate) use self::captured::CapturedKeys;
 use self::dictionary::{Dictionary, Login};
 pub(crate) use self::login::User;

@@ -21,8 +21,8 @@ use odgm_shard_server::containment::{contain, guarded};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::{
-    Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
-    SampleHandler, SourcedHandler,
+    Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
+    Replies, Sample, SampleHandler, SourcedHandler,
 };
 use odgm_transport::{Error, KeyExpr, Result, Session};
 
@@ -361,6 +361,13 @@ impl Session for ClientEndpoint {
         match self.listener() {
             Listener::Open(session) => session.connections(),
             Listener::Replacing | Listener::Left | Listener::Closed => 0,
+        }
+    }
+
+    fn clients(&self) -> Vec<ConnectedClient> {
+        match self.listener() {
+            Listener::Open(session) => session.clients(),
+            Listener::Replacing | Listener::Left | Listener::Closed => Vec::new(),
         }
     }
 

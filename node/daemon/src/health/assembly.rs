@@ -1,6 +1,7 @@
 //! Assembles the [`Overview`] from the view of this node and the reports of the nodes that it reaches.
 
 pub(crate) mod applications;
+pub(crate) mod clients;
 mod collections;
 pub(crate) mod own;
 

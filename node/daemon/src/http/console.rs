@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, header};
 use axum::middleware::map_request;
 use axum::response::Json;
 use axum::routing::get;
+use odgm_shard_protocol::model::ClaimEntry;
 use serde_json::{Value, json};
 
 use super::caller::Caller;
@@ -40,6 +41,7 @@ const FILES: &[(&str, &str)] = files! {
     "activity.js" "api.js" "app.js" "applications.js" "browse.js" "chart.js" "collections.js" "console.css"
     "coordination.js" "dom.js" "editor.js" "fleet.js" "format.js" "icon.svg" "listing.js" "login.js" "object.js"
     "objects.css" "overview.js" "partitions.js" "report.js" "series.js" "stored.js" "tail.js" "value.js"
+    "clients.js" "failed.js"
 };
 
 pub(super) fn router() -> Router<Arc<Site>> {
@@ -58,6 +60,7 @@ pub(super) fn router() -> Router<Arc<Site>> {
         .route("/console/session", get(session))
         .route("/console/overview", get(cluster))
         .route("/console/applications", get(applications))
+        .route("/console/clients", get(clients))
         .route("/console/fleet", get(fleet))
         .route_layer(map_request(admit))
 }
@@ -103,7 +106,28 @@ async fn applications(
     let (visitor, keys) = (site.admit(&caller, &headers).await?, &site.client.options().keys);
     visitor.check_query(&keys.admin(&["health"])?)?;
     let is_readable = |collection: &str| may_read(&site, &visitor, collection);
-    Ok(Json(assembly::applications::document(&site.context, is_readable).await))
+    let mut document = assembly::applications::document(&site.context, is_readable).await;
+    let names = document["collections"].as_object().into_iter().flat_map(serde_json::Map::keys);
+    let allowed: Value = names.filter(|name| may_put_back(&site, &visitor, name)).cloned().collect();
+    document["may_put_back"] = allowed;
+    Ok(Json(document))
+}
+
+/// Needs the same permission as the overview. A visitor without a login who may read no data gets only the numbers.
+async fn clients(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Json<Value>> {
+    let visitor = site.admit(&caller, &headers).await?;
+    visitor.check_query(&site.client.options().keys.admin(&["health"])?)?;
+    let mut nodes = assembly::clients::of_cluster(&site.context).await;
+    if visitor.0.is_none() && site.data == DataAccess::Off {
+        for node in &mut nodes {
+            node.listed.clear();
+        }
+    }
+    Ok(Json(json!({"nodes": nodes})))
 }
 
 /// Needs the same permissions as the applications. `robots` is null if no node lists them.
@@ -127,6 +151,16 @@ async fn fleet(
 
 fn may_read(site: &Site, visitor: &Visitor, collection: &str) -> bool {
     let objects = format!("{}/{collection}/*/**", site.client.options().keys.root());
-    site.data != DataAccess::Off
-        && odgm_transport::keyexpr::new(objects.as_str()).is_ok_and(|key| visitor.check_query(key).is_ok())
+    site.data != DataAccess::Off && may_query(visitor, &objects)
+}
+
+/// Decides only whether the buttons are shown. They use the data routes, which check each request.
+fn may_put_back(site: &Site, visitor: &Visitor, collection: &str) -> bool {
+    let root = site.client.options().keys.root();
+    let entries = format!("{root}/@cmd/{collection}/*/*/{}", ClaimEntry::Failed.name());
+    site.data == DataAccess::ReadWrite && may_read(site, visitor, collection) && may_query(visitor, &entries)
+}
+
+fn may_query(visitor: &Visitor, key: &str) -> bool {
+    odgm_transport::keyexpr::new(key).is_ok_and(|key| visitor.check_query(key).is_ok())
 }

@@ -96,6 +96,7 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Applications => {
             NodeReply::Applications(Box::new(assembly::applications::report(context).await))
         }
+        NodeRequest::Clients => NodeReply::Clients(assembly::clients::report(context)),
         NodeRequest::Losses { dismiss } => losses::of_this_node(&context.host.stores, dismiss)
             .await
             .map_or_else(NodeReply::Refused, NodeReply::Losses),

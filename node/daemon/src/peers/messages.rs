@@ -20,6 +20,7 @@ use uuid::Uuid;
 use crate::directory::losses::Loss;
 use crate::peers::check::{CheckReply, CheckRequest};
 use crate::reports::applications::Applications;
+use crate::reports::clients::NodeClients;
 use crate::reports::report::NodeReport;
 
 /// Timeout for a node's reply.
@@ -106,6 +107,8 @@ pub(crate) enum NodeRequest {
     },
     /// Requests the receiver's locks, queues, slow requests and events. Earlier versions do not support it.
     Applications,
+    /// Requests the receiver's clients. Earlier versions do not support it.
+    Clients,
     /// Requests what the receiver's salvages have lost. Earlier versions do not support it.
     Losses {
         /// Whether the receiver also dismisses them.
@@ -139,6 +142,8 @@ pub(crate) enum NodeReply {
     Report(Box<NodeReport>),
     /// The reply to `Applications`.
     Applications(Box<Applications>),
+    /// The reply to `Clients`.
+    Clients(NodeClients),
     /// The reply to `Losses`.
     Losses(Vec<Loss>),
     /// The replicas that a node runs, and the other clusters that it has seen.
@@ -219,7 +224,9 @@ impl Rpc for NodeRequest {
 
     fn delivery(&self, _: usize) -> (Class, Duration) {
         match self {
-            NodeRequest::Report { .. } | NodeRequest::Applications => (Class::Log, REPORT_TIMEOUT),
+            NodeRequest::Report { .. } | NodeRequest::Applications | NodeRequest::Clients => {
+                (Class::Log, REPORT_TIMEOUT)
+            }
             NodeRequest::Losses { .. } => (Class::Log, REQUEST_TIMEOUT),
             _ => (Class::Control, REQUEST_TIMEOUT),
         }

@@ -6,10 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::relay::Admission;
 use uuid::Uuid;
 
 use crate::config::AccessSection;
+
+/// Returns the user behind a login, without the suffix, which is a secret. A login without a password has no user.
+pub(crate) fn user_of(login: &str) -> Option<&str> {
+    let parts = login.rsplit_once('+').filter(|(_, suffix)| Uuid::try_parse(suffix).is_ok());
+    Some(parts.map_or(login, |(user, _)| user)).filter(|user| *user != CERTIFICATE_USER)
+}
 
 /// The suffix for each distinct set of roles.
 #[derive(Debug, Default)]
