@@ -14,7 +14,7 @@ void load(odgm::Claim& order, const odgm::Collection& locks) {
     const auto dock = locks.lock(order.item().value, locking);
     std::this_thread::sleep_for(200ms);  // the work
     std::cout << "loaded " << order.item().key << " in attempt " << order.attempt() << std::endl;
-    order.finish();
+    order.finish_eventually();
 }
 
 int main(int count, char** arguments) try {

@@ -16,6 +16,6 @@ with odgm.connect(sys.argv[1], wait=None) as grid:
             with order, locks.lock(order.item.text, ttl=120):
                 time.sleep(0.2)  # the work
                 print("loaded", order.key, "in attempt", order.attempt, flush=True)
-                order.finish()
+                order.finish_eventually()
         except Exception:
             logging.getLogger("worker").exception("order %s", order.key)

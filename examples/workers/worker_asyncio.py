@@ -17,7 +17,7 @@ async def work() -> None:
                 async with order, locks.lock(order.item.text, ttl=120):
                     await asyncio.sleep(0.2)  # the work
                     print("loaded", order.key, "in attempt", order.attempt, flush=True)
-                    await order.finish()
+                    await order.finish_eventually()
             except Exception:
                 logging.getLogger("worker").exception("order %s", order.key)
 

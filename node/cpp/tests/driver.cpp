@@ -261,6 +261,7 @@ private:
 
     static Json use(const std::string& op, odgm::Claim& claim) {
         if (op == "finish") claim.finish();
+        if (op == "finish_eventually") claim.finish_eventually();
         if (op == "fail") claim.fail("no pallets");
         if (op == "release") claim.release();
         if (op == "renew") claim.renew();

@@ -51,6 +51,12 @@ def each_loads(workers: list[Worker], count: int) -> None:
     until(lambda: all(len(worker.loaded()) >= goal for worker, goal in goals.items()))
 
 
+def orders_in_progress(orders: odgm.Collection, workers: list[Worker]) -> list[str]:
+    """Returns the worker of each order that is claimed and not loaded."""
+    done = {line.split()[1] for worker in workers for line in worker.loaded()}
+    return sorted(claim.text for claim in orders.list("*/claim") if claim.object not in done)
+
+
 def wire(nodes: list[Node], stack: contextlib.ExitStack) -> dict[Node, list[Proxy]]:
     """Leads all connections between the nodes through proxies, and returns those of each node."""
     wires: dict[Node, list[Proxy]] = {node: [] for node in nodes}
@@ -80,7 +86,7 @@ def test_no_failure_ends_a_loop_repeats_a_job_or_counts_an_attempt(tmp_path: Pat
         orders, locks = grid.collection("orders"), grid.collection("locks")
         until(lambda: all(len(grid.admin(f"shards/{it}")["voters"]) == 3 for it in ("locks/0", "orders/0", "orders/1")))
         docks = "north", "south", "west"
-        jobs = {f"order-{number}": docks[number % 3] for number in range(1500)}
+        jobs = {f"order-{number}": docks[number % 3] for number in range(3000)}
         orders.put_many(jobs)
 
         def heal() -> None:
@@ -108,12 +114,7 @@ def test_no_failure_ends_a_loop_repeats_a_job_or_counts_an_attempt(tmp_path: Pat
         for dock in docks:
             locks.lock(dock, ttl=600).acquire()
 
-        def each_waits_with_an_order() -> bool:
-            done = {line.split()[1] for worker in workers for line in worker.loaded()}
-            claims = {claim.object: claim.text for claim in orders.list("*/claim")}
-            return sorted(claims.values()) == sorted(worker.name for worker in workers) and done.isdisjoint(claims)
-
-        until(each_waits_with_an_order)
+        until(lambda: orders_in_progress(orders, workers) == sorted(worker.name for worker in workers))
         loaded = [line for worker in workers for line in worker.loaded()]
         for worker in workers:
             worker.process.terminate()
@@ -125,12 +126,19 @@ def test_no_failure_ends_a_loop_repeats_a_job_or_counts_an_attempt(tmp_path: Pat
 
 def test_an_unavailable_partition_does_not_stall_the_others(tmp_path: Path) -> None:
     nodes = prepare_cluster(tmp_path, LOCKS)
-    with running(nodes), odgm.connect(nodes[0].endpoint, timeout=DEADLINE) as grid:
+    with running(nodes), odgm.connect([node.endpoint for node in nodes], timeout=15) as grid:
         orders = grid.create_collection("orders", partitions=3, replicas=1)
         until(lambda: len(grid.admin("shards/locks/0")["voters"]) == 3)
-        orders.put_many({f"order-{number}": f"dock-{number}" for number in range(900)})
+        orders.count()
         serving = [grid.admin(f"shards/orders/{partition}")["serving"] for partition in range(3)]
-        assert len(set(serving)) > 1
-        next(node for node in nodes if node.name == serving[0]).kill()
-        with working(nodes, tmp_path) as workers:
-            each_loads(workers, 30)  # Each claim in the missing partition would take 10 s.
+        jobs = {f"order-{number}": f"dock-{number % 8}" for number in range(900)}
+        orders.put_many({job: "closed" for job in jobs if orders.partition(job) == 0})
+        plain = orders.claims(ttl=600)
+        with working(nodes, tmp_path) as workers, next(plain) as order:
+            # The partition fails while each worker has one of its jobs.
+            with grid.lock("locks/closed", ttl=600):
+                until(lambda: len(orders_in_progress(orders, workers)) == len(workers) + 1)
+                orders.put_many({job: dock for job, dock in jobs.items() if serving[orders.partition(job)] != serving[0]})
+                next(node for node in nodes if node.name == serving[0]).kill()
+            each_loads(workers, 20)  # Each claim in the missing partition would take 10 s.
+        assert not order.finished and next(plain).held

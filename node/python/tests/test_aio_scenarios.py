@@ -68,7 +68,9 @@ async def run(step: dict[str, Any], things: aio.Collection, proxy: Proxy, kept: 
             options = {option: step[option] for option in ("max_attempts", "renew") if option in step}
             claim = kept[name] = await things.claim(retry_delay=step.get("retry_delay", 1000) / 1000, **times, **options)
             return claim and [claim.key, claim.attempt]
-        case "finish" | "release" as method:
+        case "held":
+            return kept[name].held
+        case "finish" | "finish_eventually" | "release" as method:
             await getattr(kept[name], method)()
         case "fail":
             await kept[name].fail("no pallets")

@@ -41,7 +41,8 @@ def test_the_end_of_a_claim_gives_up_when_it_has_expired(node: Node, jobs: odgm.
 
 
 @pytest.mark.parametrize(
-    ("last_line", "next_attempt"), [("grid.close()", 1), ("pass", 1), ("1 / 0", 2), ("with grid: 1 / 0", 2)]
+    ("last_line", "next_attempt"),
+    [("grid.close()", 1), ("try: 1 / 0\nexcept Exception: grid.close()", 1), ("pass", 1), ("1 / 0", 2), ("with grid: 1 / 0", 2)]
 )
 def test_only_a_crash_counts_as_an_attempt(node: Node, jobs: odgm.Collection, last_line: str, next_attempt: int) -> None:
     program = f"import odgm\ngrid = odgm.connect()\njob = grid.collection({jobs.name!r}).claim(ttl=600)\nprint(job.key)\n"
@@ -88,3 +89,14 @@ def test_closing_releases_a_claim_that_nothing_refers_to(node: Node, jobs: odgm.
     with odgm.connect(node.endpoint) as worker:
         worker.collection(jobs.name).claim(ttl=600)
     assert next(jobs.claims(wait=0)).attempt == 1
+
+
+def test_a_loop_goes_on_when_a_renewal_finds_a_new_value(jobs: odgm.Collection) -> None:
+    done = []
+    for job in jobs.claims(ttl=600, wait=0, renew=False):
+        with job:
+            if job.item.text == "x":
+                jobs.put("job", "corrected")
+            job.renew()
+            done.append(job.item.text)
+    assert done == ["corrected"]

@@ -86,7 +86,9 @@ def run(step: dict[str, Any], things: odgm.Collection, proxy: Proxy, kept: dict[
             options = {option: step[option] for option in ("max_attempts", "renew") if option in step}
             claim = kept[name] = things.claim(retry_delay=step.get("retry_delay", 1000) / 1000, **times, **options)
             return claim and [claim.key, claim.attempt]
-        case "finish" | "release" as method:
+        case "held":
+            return kept[name].held
+        case "finish" | "finish_eventually" | "release" as method:
             getattr(kept[name], method)()
         case "fail":
             kept[name].fail("no pallets")

@@ -20,7 +20,9 @@ use super::{ClientError, GridClient, Result, wire};
 
 /// Delay after a request that failed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long a program that may be exiting waits for the ends of its leases.
+/// How long [`GridClient::close`] waits. It outlasts an election and a move.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a caller waits for an end that can also continue in the background.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default name of holders and workers: `HOST:PID`.
@@ -129,14 +131,14 @@ pub(super) fn closed() -> ClientError {
 
 impl GridClient {
     /// Releases the locks and claims of this client and its clones, ends the waits for them, and closes the session.
-    /// No attempt is counted. During an outage, this gives up after 2 s, and the rest expires.
+    /// No attempt is counted. During an outage, this gives up after 5 s, and the rest expires.
     ///
     /// # Errors
     /// Fails if zenoh cannot close the session.
     pub async fn close(&self) -> Result<()> {
         self.closing.cancel();
         self.cleanups.close();
-        if tokio::time::timeout(CLEANUP_TIMEOUT, self.cleanups.wait()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.cleanups.wait()).await.is_err() {
             tracing::warn!(count = self.cleanups.len(), "failed to release locks or claims; they expire");
         }
         let session = self.session.clone();

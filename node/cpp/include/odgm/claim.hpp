@@ -50,6 +50,7 @@ public:
     }
 
     void finish() { end(&Claimed::finish).complete(client, cancel_); }
+    void finish_eventually() { end(&Claimed::finish).hurry(client); }
     void release() { end(&Claimed::release).complete(client, cancel_); }
     void fail(const std::string& reason) { end(failure(reason)).complete(client, cancel_); }
 
@@ -90,6 +91,8 @@ public:
     void renew() { held_->renew(held_->client); }
     /// Deletes the object. This succeeds for one claim of a value. A value that was put meanwhile stays as a new job.
     void finish() { held_->finish(); }
+    /// Like `finish`, but continues in the background if no node replies within 2 s, and ignores a lost claim.
+    void finish_eventually() { held_->finish_eventually(); }
     /// Reports that the attempt failed. The object returns after a delay, or is set aside.
     void fail(const std::string& reason = "") { held_->fail(reason); }
     /// Returns the object to its place in the queue at once. This does not count as an attempt.

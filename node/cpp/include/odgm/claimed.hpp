@@ -53,10 +53,11 @@ public:
             const auto cause = value ? cause_of(known(), Stamp(*entry), Stamp(*value)) : Cause::lost;
             if (cause == Cause::renewed) learn(Stamp(*entry));
             if (cause != Cause::replaced) return;
-            is_replaced_ = true;
+            const bool has_attempts = !is_replaced_.exchange(true) && attempt > 1;
             try {
-                client.command(object + "/claim", at_revision(deletion(), Stamp(*entry).revision));
-                return;
+                client.command(object + (has_attempts ? "/claim.attempts" : "/claim"),
+                               at_revision(deletion(), Stamp(*entry).revision));
+                if (!has_attempts) return;
             } catch (const Refused& error) {
                 if (error.code() != "CONFLICT") throw;
             }

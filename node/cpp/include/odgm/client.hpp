@@ -21,6 +21,12 @@ struct Connection {
     Connection(Session open, GridOptions given, ProcessOwned<Threads> running)
         : channel(std::move(open)), options(std::move(given)), threads(std::move(running)) {}
 
+    /// With the first wait of an `Ending`, this outlasts an election and a move.
+    ~Connection() {
+        const auto deadline = deadline_after(3s);
+        while (!is_forked() && endings > 0 && now() < deadline) std::this_thread::sleep_for(5ms);
+    }
+
     Channel channel;
     const GridOptions options;
     Permissions permissions;
@@ -28,6 +34,8 @@ struct Connection {
     std::map<std::string, Layout> layouts;
     /// Whether a cleanup has got no reply, and no request of a lock or a claim has succeeded since.
     std::atomic<bool> is_in_outage{false};
+    /// The number of cleanups that run in the background.
+    std::atomic<int> endings{0};
     /// They use the other members, so they end first.
     ProcessOwned<Threads> threads;
 };
@@ -59,7 +67,11 @@ public:
     void in_background(const std::function<void(const Client&)>& work) const {
         auto& threads = *connection_->threads;
         const Client borrowing(std::shared_ptr<Connection>(std::shared_ptr<void>(), connection_.get()), collection_);
-        threads.start([work, client = borrowing.with_cancel(threads.stopped())] { work(client); });
+        ++connection_->endings;
+        threads.start([work, client = borrowing.with_cancel(threads.stopped())] {
+            best_effort([&] { work(client); });
+            --client.connection_->endings;
+        });
     }
 
     const std::string& collection() const { return collection_; }

@@ -56,8 +56,10 @@ private:
     bool try_briefly(const Client& client) const {
         try {
             // An outage delays an exit only once.
-            send(client.with_timeout(client.is_in_outage() ? 50ms : 2000ms));
-            return true;
+            if (!client.is_in_outage()) {
+                send(client.with_timeout(2s));
+                return true;
+            }
         } catch (const Error& error) {
             if (!is_undecided(error)) throw;
         }

@@ -16,7 +16,7 @@
 namespace odgm::detail {
 
 /// Returns whether a TCP port accepts a connection and waits for the handshake. A proxy without a node closes it.
-inline bool is_listening([[maybe_unused]] const std::string& endpoint) {
+inline bool is_listening([[maybe_unused]] const std::string& endpoint, [[maybe_unused]] Duration wait) {
     bool is_waiting = false;
 #ifndef _WIN32
     if (endpoint.rfind("tcp/", 0) != 0 && endpoint.rfind("tls/", 0) != 0) return false;
@@ -31,7 +31,8 @@ inline bool is_listening([[maybe_unused]] const std::string& endpoint) {
         if (polled.fd < 0) continue;
         const timeval timeout{1, 0};
         setsockopt(polled.fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
-        is_waiting = connect(polled.fd, next->ai_addr, next->ai_addrlen) == 0 && poll(&polled, 1, 200) == 0;
+        is_waiting = connect(polled.fd, next->ai_addr, next->ai_addrlen) == 0 &&
+                     poll(&polled, 1, static_cast<int>(wait.count())) == 0;
         close(polled.fd);
     }
     freeaddrinfo(found);
@@ -72,6 +73,7 @@ public:
     /// Throws `CONNECT`, with `retry` unless a node seems to have rejected the session.
     Session open(std::size_t number) const {
         const auto& endpoint = endpoints_.at(number);
+        const auto started = now();
         for (auto config : configs_) {
             config["connect"]["endpoints"].push_back(endpoint);
             const auto deadline = deadline_after(timeout_);
@@ -79,7 +81,8 @@ public:
             if (now() >= deadline) throw Error({"CONNECT", "no node responds at " + endpoint, true});
         }
         // zenoh reports the same error for an unreachable node and a rejected session.
-        if (!is_listening(endpoint)) throw Error({"CONNECT", "no node accepts a session at " + endpoint, true});
+        const auto wait = std::chrono::floor<Duration>(now() - started) + 200ms;
+        if (!is_listening(endpoint, wait)) throw Error({"CONNECT", "no node accepts a session at " + endpoint, true});
         throw Error({"CONNECT", endpoint + " is open, but no session was established; "
                                            "check the user, password, protocol and certificates"});
     }

@@ -159,8 +159,11 @@ private:
             const auto sent = unsettled_.extract(partition).mapped();
             for (const auto& ending : settle(claimed->object)) ending.continue_in_background(client_);
             if (is_current) {
-                return std::make_unique<HeldClaim>(client_, claimed, std::move(*item), options_.ttl, sent,
-                                                   options_.cancel);
+                auto held = std::make_unique<HeldClaim>(client_, claimed, std::move(*item), options_.ttl, sent,
+                                                        options_.cancel);
+                // After an outage, the time of the grant is unknown.
+                if (now() - sent >= options_.ttl / 3) best_effort([&] { held->renew(waiter_); });
+                return held;
             }
             // Each expiry is a failed attempt, so going on could set the whole queue aside.
             if (now() - sent >= options_.ttl && ++late_claims_ == 3) {

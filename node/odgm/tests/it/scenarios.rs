@@ -81,6 +81,8 @@ impl Run {
                 return Ok(given.into());
             }
             "finish" => self.claims.remove(id).unwrap().finish().await?,
+            "finish_eventually" => self.claims.remove(id).unwrap().finish_eventually().await,
+            "held" => return Ok(self.claims[id].is_held().into()),
             "fail" => self.claims.remove(id).unwrap().fail("no pallets").await?,
             "release" if self.locks.contains_key(id) => self.locks.remove(id).unwrap().release().await?,
             "release" => self.claims.remove(id).unwrap().release().await?,

@@ -32,6 +32,8 @@ _T = TypeVar("_T")
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
 _SHUTDOWN_TIMEOUT = 2.0
+_CLOSE_TIMEOUT = 5.0
+"""How long `close` waits for the ends of locks and claims. It outlasts an election and a move."""
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
 
@@ -64,6 +66,9 @@ class Channel:
         """The exception that is closing the channel, if any."""
         self.is_in_outage = False
         """Whether a cleanup has got no reply, and no request of a lock or a claim has succeeded since."""
+        self.close_deadline = math.inf
+        self.last_cleanups: set[Callable[[], Call[None] | None]] = set()
+        """They become `cleanups` when no others are left, and wait until `close_deadline` at most."""
         self.lapsing: dict[Callable[[], None], float] = {}
         """The cleanups of the claims that nothing refers to, and when these expire."""
         self.cleanups: set[Callable[[], Call[None] | None]] = set()
@@ -223,8 +228,7 @@ class Channel:
         """Completes a call even if its caller is cancelled. `close` waits for it."""
         return await shielded(call, self._shielded)
 
-    async def close(self) -> None:
-        raised = sys.exc_info()[1] or (getattr(sys, "last_value", None) if _exiting.is_set() else None)
+    async def close(self, raised: BaseException | None = None) -> None:
         if isinstance(raised, Exception) and not self.is_closing:
             self.crash = repr(raised)
         await shielded(self._close())
@@ -233,8 +237,12 @@ class Channel:
         if _forked.is_set():
             return
         self.is_closing = True
+        waited = _SHUTDOWN_TIMEOUT if self.is_in_outage else 0
+        self.close_deadline = min(self.close_deadline, time.monotonic() + _CLOSE_TIMEOUT - waited)
         try:
-            while cleanups := self.cleanups.copy():
+            while cleanups := self.cleanups.copy() or self.last_cleanups.copy():
+                self.cleanups |= cleanups & self.last_cleanups
+                self.last_cleanups -= cleanups
                 if is_blocking():
                     for cleanup in cleanups:
                         await self._clean_up(cleanup)
@@ -320,7 +328,7 @@ def _after_fork() -> None:
 def _close_all() -> None:
     _exiting.set()
     for channel in list(_open):
-        run(channel.close())
+        run(channel.close(getattr(sys, "last_value", None)))
     if _has_used_zenoh.is_set() and not _forked.is_set():
         _callbacks.cancel()  # type: ignore[no-untyped-call]
     join_threads(_EXIT_TIMEOUT)

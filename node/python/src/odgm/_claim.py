@@ -32,17 +32,21 @@ class Claim:
     def __init__(self, held: Held, item: Item, *, renew: bool) -> None:
         self.item = item
         """The object and its value."""
-        self.finished = False
-        """Whether `finish`, or the end of the block, has succeeded."""
         self._held, self._has_ended, self._is_of_loop = held, False, False
         # Neither the renewals nor the grid refer to this object.
-        weakref.finalize(self, held.lapse).atexit = False
+        self._finalizer = weakref.finalize(self, held.lapse)
+        self._finalizer.atexit = False
         held.start(renew=renew)
 
     @property
     def held(self) -> bool:
         """False once the claim has ended or a renewal was refused, and while no renewal has succeeded in time."""
         return self._held.is_running
+
+    @property
+    def finished(self) -> bool:
+        """Whether a node has confirmed that the claim is finished."""
+        return self._held.is_finished
 
     @property
     def key(self) -> str:
@@ -68,22 +72,26 @@ class Claim:
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
         A value that was put meanwhile stays as a new job. With `steps`, that raises `Conflict`.
         """
-        self._has_ended = True
+        self._end()
         try:
             await self._held.finish(steps).complete()
         except Exception as error:
             self._has_ended = isinstance(error, OutcomeUnknown)
             raise
-        self.finished = True
+
+    async def finish_eventually(self) -> None:
+        """Like `finish`, but continues in the background if no node replies within 2 s, and only logs errors."""
+        self._end()
+        await self._held.finish(()).hurry()
 
     async def release(self) -> None:
         """Returns the object to its place in the queue at once. This does not count as an attempt."""
-        self._has_ended = True
+        self._end()
         await self._held.give_back(None).complete()
 
     async def fail(self, reason: object = "") -> None:
         """Reports that the attempt failed. The object returns after a delay, or is set aside."""
-        self._has_ended = True
+        self._end()
         await self._held.give_back(str(reason)).complete()
 
     def __repr__(self) -> str:
@@ -92,16 +100,32 @@ class Claim:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, raised: BaseException | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, raised: BaseException | None, *_: object) -> bool | None:
+        held = self._held
+        if self._is_of_loop and isinstance(raised, Conflict) and raised in held.losses:
+            held.lapse()
+            _log.warning("skipped the rest of %s, whose claim has ended: %s", self.key, raised)
+            return True
         if self._has_ended:
-            return
+            return None
+        self._end()
         if kind is not None:
-            has_failed = issubclass(kind, Exception) and not self._held.client.channel.is_closing
-            await self._held.give_back(repr(raised) if has_failed else None).hurry()
-            return
+            has_failed = issubclass(kind, Exception) and not (held.client.channel.is_closing or _follows_stop(raised))
+            await held.give_back(repr(raised) if has_failed else None).hurry()
+            return None
         try:
-            await self.finish()
+            await held.finish(()).complete(unless=held.has_other_work if self._is_of_loop else None)
         except Error as error:
             if not (self._is_of_loop and (isinstance(error, Conflict | Compacted) or is_undecided(error))):
                 raise
-            _log.warning("failed to finish %s, which may be offered again: %s", self.key, error)
+            _log.warning("%s is not known to be finished, and may be offered again: %s", self.key, error)
+        return None
+
+    def _end(self) -> None:
+        self._has_ended = True
+        self._finalizer.detach()  # A finalizer would swallow the exception of a signal handler.
+
+
+def _follows_stop(raised: BaseException | None) -> bool:
+    """Returns whether an error comes from a cleanup during an exit."""
+    return raised is not None and isinstance(raised.__context__, SystemExit | KeyboardInterrupt)

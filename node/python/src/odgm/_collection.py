@@ -347,8 +347,9 @@ class Collection:
         seconds = _encode.positive(ttl, "ttl")
         delay = None if retry_delay is None else _encode.millis(min(_encode.seconds(retry_delay, "retry_delay"), 1e9))
         parameters = {"op": "claim", "ttl": _encode.millis(seconds), "max_attempts": max_attempts, "retry_delay": delay}
-        search = Search(self._client, self.name, self.get, seconds, Request(parameters, *holder_payload(worker)))
-        return await search.run(_encode.limit(wait, "wait"), renew=renew)
+        request = Request(parameters, *holder_payload(worker))
+        search = Search(self._client, self.name, self.get, seconds, request, renew=renew)
+        return await search.run(_encode.limit(wait, "wait"))
 
     def claims(
         self,

@@ -1,19 +1,19 @@
 """Ends a lock, a claim or a wait for either, also during an outage."""
 
-import asyncio
 import contextlib
 import logging
+import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from . import _uptime
-from ._background import start_shielded
 from ._client import CLEANUP_TIMEOUT, Client
 from ._errors import Busy, Closed, Conflict, Error, NotLeader, OutcomeUnknown
-from ._waiting import run
+from ._waiting import Signal, run
 
 RETRY_PAUSE = 0.05
-_HURRIED_TIMEOUT = 0.05
-"""Replaces `CLEANUP_TIMEOUT` once a cleanup has got no reply, so that an outage delays an exit only once."""
+_LAST_TIMEOUT = 0.02
+"""Lets a request leave even after the deadline of `close`."""
 _log = logging.getLogger("odgm")
 
 
@@ -22,7 +22,7 @@ def is_undecided(error: Error) -> bool:
 
 
 class Ending:
-    """A request that is repeated until a node decides, or what it ends has expired. `close` makes a last attempt.
+    """A request that is repeated until a node decides, or what it ends has expired. `close` waits for it briefly.
 
     `request` gets its timeout. It must be conditional, so that a repeat is harmless after its id is forgotten.
     """
@@ -30,72 +30,88 @@ class Ending:
     def __init__(self, client: Client, subject: str, ttl: float, request: Callable[[float], Awaitable[object]]) -> None:
         self._client, self._subject, self._request = client, subject, request
         self._expiry = _uptime.now() + ttl
-        client.channel.cleanups.add(self._try_briefly)
+        self._is_over, self._has_thread = Signal(), False
+        client.channel.cleanups.add(self._at_close)
 
-    async def complete(self) -> None:
-        """Waits for the outcome. The request continues if the caller is cancelled or interrupted."""
+    async def complete(self, unless: Callable[[], Awaitable[bool]] | None = None) -> None:
+        """Waits for the outcome. The request continues if the caller is cancelled or interrupted.
+
+        It also continues, while this raises the last error, if `unless` returns true after a timeout.
+        """
         try:
-            await self._repeat()
-        except asyncio.CancelledError:
-            start_shielded(self._try_briefly())
-            raise
-        except (KeyboardInterrupt, SystemExit):
+            await self._repeat(unless)
+        finally:
             self.continue_in_background()
-            raise
 
     async def hurry(self) -> None:
-        """Waits only briefly, for a program that may be exiting, and logs errors."""
-        await self._client.channel.shield(self._try_briefly())
+        """Waits only briefly, and only once per outage. The request then continues. Errors are logged."""
+        channel = self._client.channel
+        try:
+            with self._logging_errors():
+                if not channel.is_in_outage and await self._try(CLEANUP_TIMEOUT) is not None:
+                    channel.is_in_outage = True
+        finally:
+            self.continue_in_background()
 
-    async def _repeat(self) -> None:
+    def continue_in_background(self) -> None:
+        def work() -> None:
+            with self._logging_errors():
+                run(self._repeat(None))
+
+        # A task would end with its loop. From Python 3.12 on, no thread can start during the exit.
+        if not (self._is_over.is_set() or self._has_thread or sys.is_finalizing()):
+            with contextlib.suppress(RuntimeError):
+                self._client.channel.spawn_thread("ending", work)
+                self._has_thread = True
+
+    async def _repeat(self, unless: Callable[[], Awaitable[bool]] | None) -> None:
         unknown: OutcomeUnknown | None = None
         while (error := await self._try(self._client.timeout)) is not None:
             unknown = error if isinstance(error, OutcomeUnknown) else unknown
             if _uptime.now() >= self._expiry:
-                self._client.channel.cleanups.discard(self._try_briefly)
+                self._conclude()
+                raise unknown or error
+            if unless is not None and await unless():
                 raise unknown or error
             _log.warning("the end of %s is waiting for the cluster: %s", self._subject, error)
             await self._client.channel.sleep(RETRY_PAUSE)
 
     async def _try(self, timeout: float) -> Error | None:
         """Returns the error of a request that no node has decided."""
-        channel = self._client.channel
         try:
             await self._request(timeout)
         except Exception as error:
             if isinstance(error, Error) and is_undecided(error):
                 return error
-            channel.cleanups.discard(self._try_briefly)
+            self._conclude()
             raise
-        channel.cleanups.discard(self._try_briefly)
-        channel.is_in_outage = False
+        self._conclude()
+        self._client.channel.is_in_outage = False
         return None
 
-    async def _try_briefly(self) -> None:
-        channel = self._client.channel
-        with self._logging_errors():
-            if (error := await self._try(_HURRIED_TIMEOUT if channel.is_in_outage else CLEANUP_TIMEOUT)) is None:
-                return
-            channel.is_in_outage = True
-            if channel.is_closing:
-                channel.cleanups.discard(self._try_briefly)
-                raise error
-            self.continue_in_background()
+    def _conclude(self) -> None:
+        self._is_over.set()
+        self._client.channel.cleanups.discard(self._at_close)
 
-    def continue_in_background(self) -> None:
-        def work() -> None:
-            with self._logging_errors():
-                run(self._repeat())
+    def _at_close(self) -> None:
+        """All requests start before any is awaited."""
+        self.continue_in_background()
+        self._client.channel.last_cleanups.add(self._await_deadline)
 
-        # A task would end with its loop. No thread can start during the exit.
-        with contextlib.suppress(RuntimeError):
-            self._client.channel.spawn_thread("ending", work)
+    async def _await_deadline(self) -> None:
+        left = self._client.channel.close_deadline - time.monotonic()
+        if not (self._has_thread or self._is_over.is_set()):
+            await self._try(max(left, _LAST_TIMEOUT))
+        if not await self._is_over.wait(left if self._has_thread else 0):
+            _log.warning("failed to end %s, which expires by itself: no node has replied", self._subject)
 
     @contextlib.contextmanager
     def _logging_errors(self) -> Iterator[None]:
         try:
             yield
-        except (Conflict, Closed):
+        except Closed:
             pass
+        except Conflict:
+            _log.warning("%s had ended already", self._subject)
         except Error as error:
             _log.warning("failed to end %s, which expires by itself: %s", self._subject, error)

@@ -195,14 +195,14 @@ class Grid:
         return bool(json.loads(reply.samples[0].payload.to_bytes())["synced"])
 
     async def close(self) -> None:
-        """Releases the locks, ends the watches and caches, and closes the session. Runs at exit if it is omitted."""
+        """Releases locks and claims, ends watches and caches, and closes the session. Runs at exit if omitted."""
         await self._client.channel.close()
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+    async def __aexit__(self, _kind: object = None, raised: BaseException | None = None, *_: object) -> None:
+        await self._client.channel.close(raised)
 
 
 def _capture(capture: str | Mapping[str, Any]) -> dict[str, Any]:

@@ -4,6 +4,7 @@ import contextlib
 import json
 import logging
 import uuid
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import Literal, NamedTuple
 
@@ -54,7 +55,9 @@ class Held(Lease):
         self.key: str = claimed["object"]
         self.attempt: int = claimed.get("attempt", 1)
         self._known, self._incarnation = _stamp(reply), _decode.written(reply).incarnation
-        self._is_replaced = False
+        self._is_replaced = self.is_finished = False
+        self.losses: weakref.WeakSet[Conflict] = weakref.WeakSet()
+        """The errors that have reported the loss of this claim."""
         super().__init__(client, f"the claim on {self.key}", ttl, sent)
 
     @property
@@ -78,9 +81,18 @@ class Held(Lease):
             ):
                 raise Conflict(f"{self.subject} has expired, or the object was changed")
 
-        if steps:
-            return self._end(lambda timeout: self._conditionally(transact, timeout))
-        return self._end(lambda timeout: self._leave("", "delete", rid, timeout))
+        async def request(timeout: float) -> None:
+            await (self._conditionally(transact, timeout) if steps else self._leave("", "delete", rid, timeout))
+            self.is_finished = True
+
+        return self._end(request)
+
+    async def has_other_work(self) -> bool:
+        """Returns whether another partition of the queue is available, and has an unclaimed object."""
+        client, key = self.client, f"{self.client.root}/@cmd/{self.collection}/*"
+        peek = await client.start(key, Request({"op": "peek"}), client.attempt_timeout).wait()
+        own = await client.locate("@cmd", self.collection, self.key, "")
+        return peek.succeeded and str(peek.samples[0].key_expr) != own
 
     def give_back(self, reason: str | None) -> Ending:
         """Ends the claim, with a reason as a failed attempt. Earlier versions can only release it."""
@@ -135,9 +147,10 @@ class Held(Lease):
             revision = self.revision
             try:
                 return await request(revision, timeout)
-            except Conflict:
+            except Conflict as conflict:
                 await self._reconcile(timeout)
                 if self.revision == revision:
+                    self.losses.add(conflict)
                     raise
 
     async def _reconcile(self, timeout: float) -> None:
@@ -153,10 +166,11 @@ class Held(Lease):
                 return
             if not self._is_replaced:
                 _log.warning("%s was written while it was claimed; its new value is a new job", self.key)
-            self._is_replaced = True
+            has_attempts, self._is_replaced = self.attempt > 1 and not self._is_replaced, True
             with contextlib.suppress(Conflict):
-                await self._send("/claim", entry.revision, timeout, op="delete")
-                return
+                await self._send("/claim.attempts" if has_attempts else "/claim", entry.revision, timeout, op="delete")
+                if not has_attempts:
+                    return
 
     async def _read(self, entry: str, timeout: float) -> _Stamp:
         reply = await self.client.ask(

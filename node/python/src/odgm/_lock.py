@@ -95,7 +95,7 @@ class _Contender:
             await Ending(target.client, f"the wait for {target}", target.ttl, self._withdraw).hurry()
 
     async def _withdraw(self, timeout: float) -> None:
-        with contextlib.suppress(Locked):
+        with contextlib.suppress(Locked, Conflict):
             await (await self._request(0, timeout)).release_once(timeout)
 
     async def dismiss(self) -> None:

@@ -47,24 +47,26 @@ class Search:
         get: Callable[[str], Awaitable[Item | None]],
         ttl: float,
         request: Request,
+        *,
+        renew: bool,
     ) -> None:
         self._client, self._collection, self._get, self._ttl, self._request = client, collection, get, ttl, request
+        self._renew = renew
         self._rid = uuid.uuid4().hex
         self._unsettled: dict[int, float] = {}
         """The partitions in which an object may be claimed for this call, with the time of the first such request."""
         self._is_peeking = self._has_left = False
         self._mutex = threading.RLock()
 
-    async def run(self, wait: float, *, renew: bool) -> Claim | None:
+    async def run(self, wait: float) -> Claim | None:
         self._client.channel.cleanups.add(self._leave)
         try:
-            found = await self._find(time.monotonic() + wait)
-            return None if found is None else Claim(*found, renew=renew)
+            return await self._find(time.monotonic() + wait)
         finally:
             self._client.channel.cleanups.discard(self._leave)
             await self._leave()
 
-    async def _find(self, deadline: float) -> tuple[Held, Item] | None:
+    async def _find(self, deadline: float) -> Claim | None:
         partitions: _Partitions = "any"
         while True:
             is_last = deadline - time.monotonic() < 0.001
@@ -100,7 +102,7 @@ class Search:
         attempt = await self._peek(partition, 0).wait()
         return attempt.succeeded or (attempt.refusal is not None and is_served(attempt.refusal.code))
 
-    async def _claim(self, which: _Partitions, is_last: bool) -> tuple[Held, Item] | None:
+    async def _claim(self, which: _Partitions, is_last: bool) -> Claim | None:
         while True:
             partitions = await self._client.partitions(self._collection, _WAIT)
             first = which if isinstance(which, int) else random.randrange(partitions)
@@ -112,7 +114,7 @@ class Search:
             if found is not None or await self._client.fetch_partitions(self._collection) == partitions:
                 return found
 
-    async def _claim_in_each(self, partitions: list[int], is_last: bool) -> tuple[Held, Item] | None:
+    async def _claim_in_each(self, partitions: list[int], is_last: bool) -> Claim | None:
         """Only the last round waits for silent partitions, because it must not report them as empty."""
         silent, failure = [], None
         for partition in partitions:
@@ -132,7 +134,7 @@ class Search:
                 return found
         return None
 
-    async def _claim_in(self, partition: int) -> tuple[Held, Item] | None:
+    async def _claim_in(self, partition: int) -> Claim | None:
         while True:
             with self._mutex:
                 self._check_present()
@@ -152,13 +154,19 @@ class Search:
             if item is None or item.revision != held.revision:
                 # A claim on an object that has changed since could not be finished.
                 await held.release_once(self._client.timeout)
+                item = None
+            elif _uptime.now() - sent >= self._ttl / 3:
+                # After an outage, the time of the grant is unknown.
+                with contextlib.suppress(Error):
+                    await held.renew(self._client.timeout)
             with self._mutex:
                 self._check_present()
+                claim = None if item is None else Claim(held, item, renew=self._renew)
                 del self._unsettled[partition]
                 for ending in self._settle(held):
                     ending.continue_in_background()
-            if item is not None and item.revision == held.revision:
-                return held, item
+            if claim is not None:
+                return claim
             self._rid = uuid.uuid4().hex
 
     async def _send(self, partition: int, rid: str, timeout: float, sent: float) -> Held | None:

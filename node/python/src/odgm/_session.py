@@ -123,25 +123,27 @@ def open_session(
         if settings.get(_LOGIN) == _CERTIFICATE_LOGIN:
             # A node that requires certificates, but has no access control, accepts no login.
             return open_session(endpoints, {name: value for name, value in settings.items() if name != _LOGIN}, timeout)
-        has_timed_out = time.monotonic() - started >= timeout
-        causes = {endpoint: _diagnose(endpoint, has_timed_out) for endpoint in endpoints}
+        took = time.monotonic() - started
+        causes = {endpoint: _diagnose(endpoint, took, timeout) for endpoint in endpoints}
         failure = ConnectError("failed to connect to " + "; ".join(f"{to}: {cause}" for to, cause in causes.items()))
         failure.retry = _REJECTED not in causes.values()
         raise failure from error
 
 
-def _diagnose(endpoint: str, has_timed_out: bool) -> str:
+def _diagnose(endpoint: str, took: float, timeout: float) -> str:
     """Tells an unreachable node from a rejected session, for which zenoh reports the same error."""
     address = re.match(r"(?:tcp|tls)/\[?([^\]?#]+)\]?:(\d+)", endpoint)
     if not address or int(address[2]) > 65535:
         return "no session was established; endpoints have the form tcp/HOST:PORT, tls/HOST:PORT or quic/HOST:PORT"
     try:
         with socket.create_connection((address[1], int(address[2])), timeout=1) as connection:
-            # A node waits for the handshake. A proxy without a node closes the connection.
-            connection.settimeout(0.2)
+            if took >= timeout:
+                return "the port is open, but no node responds"
+            # A node waits for the handshake. A proxy without a node closes the connection, as it did the last one.
+            connection.settimeout(took + 0.2)
             with contextlib.suppress(TimeoutError):
                 if not connection.recv(1):
                     return "the port is open, but closes each connection"
     except (OSError, UnicodeError) as error:
         return str(error)
-    return "the port is open, but no node responds" if has_timed_out else _REJECTED
+    return _REJECTED

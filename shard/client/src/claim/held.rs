@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use odgm_shard_protocol::model::claim_key;
+use odgm_shard_protocol::model::{ClaimEntry, claim_key};
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::command::MAX_HOLDER_BYTES;
 use odgm_shard_protocol::protocol::parameters::duration_text;
@@ -16,7 +16,7 @@ use odgm_transport::session::Sample;
 use odgm_transport::uptime;
 
 use super::conflict::{Cause, Stamp, cause};
-use crate::lease::{Ending, Lease, RETRY_DELAY, validity};
+use crate::lease::{CLEANUP_TIMEOUT, Ending, Lease, RETRY_DELAY, validity};
 use crate::write::Request;
 use crate::{ClientError, Consistency, Found, GridClient, Result, wire};
 
@@ -80,6 +80,13 @@ impl Claim {
     /// As [`GridClient::put`].
     pub async fn finish(self) -> Result<()> {
         self.lease.end(Ending::Finish).await
+    }
+
+    /// Like [`Claim::finish`], but continues in the background if no node replies within 2 s, and reports no error.
+    pub async fn finish_eventually(self) {
+        if let Ok(Err(error)) = tokio::time::timeout(CLEANUP_TIMEOUT, self.lease.end(Ending::Finish)).await {
+            tracing::warn!(object = %self.held.id(), %error, "failed to finish a claim");
+        }
     }
 
     /// Returns the object to its place in the queue at once. This does not count as an attempt.
@@ -212,7 +219,7 @@ impl Held {
             let request = self.request(op, revision, payload.clone());
             let rid = format!("{rid}-{revision}");
             let reply = Box::pin(client.command(&self.queue.collection, key, request, &rid)).await;
-            if !is_conflict(&reply) {
+            if reply.as_ref().err().and_then(ClientError::code) != Some(Code::Conflict) {
                 return reply;
             }
             self.reconcile(client).await?;
@@ -234,14 +241,19 @@ impl Held {
                     self.state.lock().unpoisoned().known = Stamp::of(&entry);
                     break;
                 }
-                Cause::Replaced => self.state.lock().unpoisoned().is_replaced = true,
+                Cause::Replaced => {}
             }
-            tracing::warn!(object = %self.id(), "a claimed object was written; its new value is a new job");
-            let request = self.request("delete", entry.revision, None);
-            let reply =
-                Box::pin(client.command(&self.queue.collection, &key, request, &wire::generated_rid())).await;
-            if !is_conflict(&reply) {
-                return reply.map(drop);
+            let is_new = !std::mem::replace(&mut self.state.lock().unpoisoned().is_replaced, true);
+            if is_new {
+                tracing::warn!(object = %self.id(), "a claimed object was written; its new value is a new job");
+            }
+            let outdated =
+                if is_new && self.attempt > 1 { ClaimEntry::Attempts.key(self.id()) } else { key.clone() };
+            let (request, rid) = (self.request("delete", entry.revision, None), wire::generated_rid());
+            match Box::pin(client.command(&self.queue.collection, &outdated, request, &rid)).await {
+                Ok(_) if outdated == key => break,
+                Err(error) if error.code() != Some(Code::Conflict) => return Err(error),
+                _ => {}
             }
         }
         Ok(())
@@ -261,8 +273,4 @@ impl Held {
     fn state(&self) -> State {
         *self.state.lock().unpoisoned()
     }
-}
-
-fn is_conflict(reply: &Result<Sample>) -> bool {
-    reply.as_ref().is_err_and(|error| error.code() == Some(Code::Conflict))
 }

@@ -214,7 +214,13 @@ impl Search {
             self.unsettled.remove(&partition);
             self.settle(claim.as_ref().map(Claim::id));
             match claim {
-                Some(claim) => return Ok(Some(claim)),
+                Some(mut claim) => {
+                    // After an outage, the time of the grant is unknown.
+                    if uptime::now().saturating_sub(sent) >= self.wanted.queue.ttl / 3 {
+                        drop(claim.renew().await);
+                    }
+                    return Ok(Some(claim));
+                }
                 None => self.rid = wire::generated_rid(),
             }
         }

@@ -90,7 +90,7 @@ class Claim:
 
     @property
     def finished(self) -> bool:
-        """Whether `finish`, or the end of the block, has succeeded."""
+        """Whether a node has confirmed that the claim is finished."""
         return self._core.finished
 
     def json(self) -> Any:
@@ -109,6 +109,10 @@ class Claim:
         """
         run(self._core.finish(*steps))
 
+    def finish_eventually(self) -> None:
+        """Like `finish`, but continues in the background if no node replies within 2 s, and only logs errors."""
+        run(self._core.finish_eventually())
+
     def release(self) -> None:
         """Returns the object to its place in the queue at once. This does not count as an attempt."""
         run(self._core.release())
@@ -123,5 +127,5 @@ class Claim:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> None:
-        run(self._core.__aexit__(kind, raised))
+    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> bool | None:
+        return run(self._core.__aexit__(kind, raised))

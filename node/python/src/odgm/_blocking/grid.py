@@ -152,5 +152,5 @@ class Grid:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, kind: object = None, raised: BaseException | None = None, *_: object) -> None:
+        run(self._core.__aexit__(kind, raised))
