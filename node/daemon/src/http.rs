@@ -10,6 +10,7 @@ mod console;
 mod cors;
 mod data;
 mod error;
+mod event_id;
 mod events;
 mod frame;
 #[doc(hidden)]
@@ -20,6 +21,7 @@ mod logins;
 mod newest;
 mod openapi;
 mod preview;
+mod reach;
 mod seats;
 mod single;
 mod site;

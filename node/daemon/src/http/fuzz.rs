@@ -8,7 +8,7 @@ use odgm_shard_protocol::protocol::{Keys, parameters};
 use super::caller::{Addresses, Caller};
 use super::conditions::Conditions;
 use super::target::{Target, parse_parameters};
-use super::{browser, events, headers, site};
+use super::{browser, event_id, headers, site};
 use crate::config::HttpSection;
 
 /// Valid inputs: a target, and a header in each further line.
@@ -46,8 +46,8 @@ pub fn request(bytes: &[u8]) -> bool {
     let _ = browser::check(&HttpSection::default(), &request);
     let _ = (Conditions::parse(given), headers::describe_body(given), headers::accepts_events(given));
     let _ = site::basic_login(given);
-    if let Ok(Some(places)) = events::resumed_places(given) {
-        let id = events::encode_id(&places);
+    if let Ok(Some(places)) = event_id::resumed_places(given) {
+        let id = event_id::encode_id(&places);
         assert!(id.bytes().all(|byte| byte.is_ascii_hexdigit() || b".-".contains(&byte)), "{id:?}");
     }
     let Ok(mut pairs) = parse_parameters(request.uri()) else { return false };

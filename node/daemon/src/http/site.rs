@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use super::caller::Caller;
 use super::error::{HttpError, Result};
 use super::logins;
+use super::reach::Probes;
 use super::tls::Tls;
 use super::token::TokenFile;
 use crate::clients::access::{Access, User};
@@ -48,6 +49,7 @@ pub(super) struct Site {
     pub(super) client: GridClient,
     /// The same, with the buffers for event streams.
     pub(super) watcher: GridClient,
+    pub(super) probes: Probes,
     pub(super) memory: Memory,
     /// The turns of lists to request a page.
     pub(super) pages: Turns,
@@ -83,6 +85,7 @@ impl Site {
             data: settings.data,
             token: settings.token,
             watcher: client.clone().with_buffer(EVENT_BUFFER_BYTES).with_shared_buffer(responses()),
+            probes: Probes::new(&client),
             client: client.with_buffer(LIST_BUFFER_BYTES),
             memory: Memory { requests, values: responses(), lists: responses() },
             pages: Turns::default(),
