@@ -14,6 +14,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import odgm
 import pytest
@@ -51,7 +52,7 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture
 def page(browser: Browser) -> Iterator[Page]:
     """A page on which no script fails and no dialog opens."""
-    with browser.new_context() as context:
+    with browser.new_context(has_touch=True) as context:
         page, errors = context.new_page(), []
         page.set_default_timeout(DEADLINE * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
@@ -146,6 +147,67 @@ def test_a_series_is_drawn(page: Page, nodes: list[Node], grid: odgm.Grid) -> No
     page.get_by_label("Last").select_option("hour")
     expect(page.locator(".legend li")).to_have_text(["mean -2.5", "min -5", "max 0"])
     grid.delete_collection("levels")
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_a_chart_spans_its_range_and_shows_values(page: Page, nodes: list[Node], grid: odgm.Grid, width: int) -> None:
+    def photograph(name: str) -> None:
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        if directory := os.environ.get("SCREENSHOTS"):
+            page.screenshot(path=f"{directory}/{name}-{width}.png")
+
+    series = grid.create_collection("past", partitions=1, capture={"keys": "amr/**", "series": "2d"})
+    start = int(time.time()) - 18 * 3600
+    series.put_many({f"7%2Fbattery/{(start + 1800 * step) << 32:016x}": {"level": 90 - step} for step in range(13)})
+    page.set_viewport_size({"width": width, "height": 800})
+    page.clock.set_system_time(time.time() - 5 * 3600)
+    page.goto(f"{nodes[0].url}/#/object?collection=past&key=7%252Fbattery")
+    extent = page.locator("path.reads").evaluate("(line) => [line.getBBox().x, line.getBBox().width]")
+    assert extent == pytest.approx([25, 25], abs=1)
+    expect(page.get_by_role("heading", level=1)).to_have_text("past / amr/7/battery")
+    chart, readout = page.get_by_role("slider").first, page.locator(".readout")
+    box = chart.evaluate("(chart) => chart.getBoundingClientRect().toJSON()")
+    page.mouse.move(box["x"] + 0.375 * box["width"], box["y"] + 50)
+    expect(readout.locator("li")).to_have_text(["mean 84", "min 84", "max 84"])
+    photograph("series")
+    page.mouse.move(0, 0)
+    expect(readout).to_be_hidden()
+    page.touchscreen.tap(box["x"] + 5, box["y"] + 50)
+    expect(readout).to_contain_text("mean 90")
+    for key, level in ("ArrowLeft", 90), ("ArrowRight", 89), ("End", 78):
+        page.keyboard.press(key)
+        expect(readout).to_contain_text(f"mean {level}")
+    page.get_by_role("heading", level=1).tap(position={"x": 200, "y": 5})
+    expect(readout).to_be_hidden()
+    grid.delete_collection("past")
+
+    page.get_by_role("link", name="Overview").click()
+    page.get_by_role("slider", name="Requests per second").focus()
+    # The cursor survives a refresh of the view, which removes this attribute.
+    readout.evaluate("(shown) => { shown.id = 'old'; }")
+    expect(page.locator(".readout:not(#old)")).to_contain_text("nowreads")
+    photograph("traffic")
+
+
+def test_the_console_names_stored_keys_as_the_node_does(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    captures: list[dict[str, object]] = [{"keys": "hall/**", "object_chunks": 2}, {"keys": "yard/r$*/pose"}, {"keys": "gate/open"}]
+    site = grid.create_collection("site", partitions=1, capture=captures)
+    names = ["hall", "hall/a", "hall/a/b", "hall/a/b/c/d", "hall/5%/ü@", "yard/r1/pose", "gate/open"]
+    stored_names = {site.stored_key(name): name for name in names}
+    stored_names |= {other: other for other in ("a%2fb", "a%ff", "yard%2F%2Fx%2Fpose", "yard%2F%2Fr1")}
+    site.put_many(dict.fromkeys(stored_names, "1"))
+    for key, name in stored_names.items():
+        page.goto(f"{nodes[0].url}/#/object?collection=site&key={quote(key)}")
+        expect(page.get_by_role("heading", level=1)).to_have_text("site / " + name.replace("b/c", "b / c"))
+    page.goto(f"{nodes[0].url}/#/browse?collection=site&pattern=a%252Fb$*")
+    expect(page.locator("tbody a")).to_have_text(["hall/a/b", "hall/a/b"])
+    page.locator("tbody a").first.click()
+    page.get_by_role("link", name="hall/a/b/c/d").click()
+    page.get_by_role("button", name="Edit").click()
+    expect(page.get_by_label("Key", exact=True)).to_have_value("hall/a/b/c/d")
+    save(page, "2")
+    expect(page.locator("pre")).to_have_text("2")
+    grid.delete_collection("site")
 
 
 def test_an_edit_keeps_the_rest_and_overwrites_nothing_unseen(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:

@@ -1,6 +1,8 @@
 // Requests to the node that served this page.
 
 const LOGIN = "odgm.authorization";
+/** A stream has a heartbeat every 5 s, so this much silence means that the node or the link has stalled. */
+export const SILENCE_MS = 15_000;
 
 /** A refusal of the node, or a lost connection (status 0). */
 export class ApiError extends Error {
@@ -61,11 +63,12 @@ export function selection(captures, typed) {
   return isOwnName || isTopic ? ["**", { captured: typed }] : [typed, {}];
 }
 
-/** @type {(response: Response, separator: string) => AsyncGenerator<string>} */
-async function* split(response, separator) {
+/** @type {(response: Response, separator: string, onData?: () => void) => AsyncGenerator<string>} */
+async function* split(response, separator, onData) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    onData?.();
     const parts = (rest + read.value).split(separator);
     rest = parts.pop();
     yield* parts;
@@ -92,14 +95,25 @@ export async function records(path, signal) {
 }
 
 /**
- * Yields server-sent events. `EventSource` cannot send a login.
+ * Yields server-sent events, and fails if the node falls silent. `EventSource` cannot send a login.
  * @type {(path: string, id: string, signal: AbortSignal) => AsyncGenerator<Record<string, string>>}
  */
 export async function* events(path, id, signal) {
   const headers = { Accept: "text/event-stream", ...(id && { "Last-Event-ID": id }) };
-  for await (const frame of split(await request(path, { headers, signal }), "\n\n")) {
-    const pair = (line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 2)];
-    yield Object.fromEntries(frame.split("\n").map(pair));
+  const connection = new AbortController();
+  let timer;
+  const onData = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => connection.abort(), SILENCE_MS);
+  };
+  const pair = (line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 2)];
+  try {
+    onData();
+    const response = await request(path, { headers, signal: AbortSignal.any([signal, connection.signal]) });
+    for await (const frame of split(response, "\n\n", onData)) yield Object.fromEntries(frame.split("\n").map(pair));
+  } finally {
+    clearTimeout(timer);
+    connection.abort();
   }
 }
 

@@ -21,6 +21,7 @@ import { tail } from "./tail.js";
  * @property {{root: string, data: string, user: string | null}} session
  * @property {any} cluster The last overview; undefined if the user may not see it.
  * @property {string} collection
+ * @property {import("./names.js").Capture[]} [captures] Those of the collection, once the view has read them.
  * @property {URLSearchParams} query
  * @property {AbortSignal} signal Aborted when the view closes.
  */

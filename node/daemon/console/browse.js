@@ -2,8 +2,9 @@
 
 import { json, selection, url } from "./api.js";
 import { card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { bytes, count, counted, keyOf, nameOf, preview } from "./format.js";
+import { bytes, count, counted, preview } from "./format.js";
 import { ordered, PAGE, total } from "./listing.js";
+import { keyOf, nameOf } from "./names.js";
 
 const HEADINGS = ["Key", "Value", "#Size", "#Partition", "#Revision"];
 
@@ -31,7 +32,7 @@ async function find(context, typed, where) {
   const isAll = typed === "**" && !where;
   // A series is listed by its keys, not by its samples.
   const [pattern, { captured }] = selection(capture, isAll && capture?.some(({ series }) => series) ? "*" : typed);
-  const found = await keyTable(context, "Objects", { pattern, partitions, where, captured });
+  const found = await keyTable({ ...context, captures: capture }, "Objects", { pattern, partitions, where, captured });
   return found ?? empty(isAll ? "This collection is empty." : "No key matches.");
 }
 
@@ -53,7 +54,7 @@ export async function keyTable(context, label, search) {
     const first = body.rows.length;
     button.disabled = true;
     while (!next.done && body.rows.length < first + PAGE) {
-      body.append(row(HEADINGS, cells(next.value)));
+      body.append(row(HEADINGS, cells(context, next.value)));
       next = await found.next();
     }
     Object.assign(button, { disabled: false, hidden: next.done });
@@ -73,8 +74,8 @@ export async function keyTable(context, label, search) {
   return [rows, footer];
 }
 
-/** @type {(record: any) => import("./dom.js").Child[]} */
-function cells(record) {
-  const link = h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(record));
+/** @type {(context: import("./app.js").Context, record: any) => import("./dom.js").Child[]} */
+function cells({ captures }, record) {
+  const link = h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(captures, record));
   return [link, h("code", { class: "preview" }, preview(record)), bytes(record.size), record.partition, record.revision];
 }

@@ -2,6 +2,7 @@
 
 import { failure, field, fill, go, h, input } from "./dom.js";
 import { isJson } from "./format.js";
+import { ownName } from "./names.js";
 import { Conflict, overwrite, write } from "./stored.js";
 import { asText } from "./value.js";
 
@@ -55,7 +56,7 @@ const cancel = ({ collection }, key) =>
 
 /** @type {(context: Context, key: string | null, stored: Stored | null) => HTMLElement} */
 export function editor(context, key, stored) {
-  const name = Object.assign(input("key", key, "object or object/entry"), { required: true, readOnly: key !== null });
+  const name = Object.assign(input("key", key && ownName(context.captures, key), "object or object/entry"), { required: true, readOnly: key !== null });
   const encoding = input("encoding", stored ? stored.headers.get("Odgm-Encoding") : "application/json", "none");
   const ttl = input("ttl", "", stored?.headers.has("Odgm-Expires-Unix-Ms") ? "unchanged, or 30m or none" : "none, or 30m");
   const text = Object.assign(h("textarea", { rows: 12, spellcheck: "false" }), { value: stored?.text ?? "" });
@@ -65,7 +66,7 @@ export function editor(context, key, stored) {
     anyway: "Overwrite",
     entered() {
       if (JSON_ENCODING.test(encoding.value) && !isJson(text.value)) throw new Error("The value is not valid JSON.");
-      return [name.value, { text: text.value, encoding: encoding.value, ttl: ttl.value.trim() }];
+      return [key ?? name.value, { text: text.value, encoding: encoding.value, ttl: ttl.value.trim() }];
     },
     onDone: (key) => go("object", { collection: context.collection, key }),
   });

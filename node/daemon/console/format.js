@@ -49,12 +49,6 @@ export function timestamp(time) {
   return date.toDateString() === new Date().toDateString() ? clock : `${date.toLocaleDateString("en-CA")} ${clock}`;
 }
 
-/** @type {(record: {object: string, entry?: string}) => string} */
-export const keyOf = ({ object, entry }) => (entry === undefined ? object : `${object}/${entry}`);
-
-/** @type {(record: {object: string, entry?: string, captured_key?: string, ros_topic?: string}) => string} */
-export const nameOf = (record) => record.ros_topic ?? record.captured_key ?? keyOf(record);
-
 /** The parameter `preview` of requests whose values are shown in a table. */
 export const PREVIEW_BYTES = 240;
 

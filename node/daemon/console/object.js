@@ -5,7 +5,8 @@ import { keyTable } from "./browse.js";
 import { badge, card, empty, facts, failure, fill, h, route, table } from "./dom.js";
 import { deletion, editor } from "./editor.js";
 import { bytes, PREVIEW_BYTES, preview, timestamp } from "./format.js";
-import { isSeries, series } from "./series.js";
+import { capturesOf, ownName } from "./names.js";
+import { series } from "./series.js";
 import { isWhole, read } from "./stored.js";
 import { display, download } from "./value.js";
 
@@ -15,40 +16,42 @@ const SHOWN_CHANGES = 100;
 
 /** @type {(context: Context) => HTMLElement[]} */
 export function object(context) {
-  const { collection, query } = context;
+  const { session, cluster, collection, query, signal } = context;
   const key = query.get("key");
   const title = (...rest) => h("h1", {}, h("a", { href: route("browse", { collection }) }, collection), " / ", rest);
   if (key === null) return [title("new object"), card(null, editor(context, null, null))];
   const [id, entry] = key.split("/");
   const [value, entries, changes] = [card(null, empty("Loading…")), h("div"), h("div", {}, empty("Loading…"))];
   const past = card("History", changes);
+  const name = h("span", { title: key }, heading({ ...context, captures: capturesOf(cluster, collection) }, key));
   const load = async () => {
+    // Not every user sees the cluster. If the metadata is refused, the read of the key reports the cause.
+    const { capture: captures } = await json(url([session.root, "@meta", collection]), signal).catch(() => ({}));
+    const named = { ...context, captures };
+    fill(name, heading(named, key));
     const stored = await read(context, key);
-    if (!stored && !entry && (await isSeries(context))) {
+    if (!stored && !entry && captures?.some(({ series }) => series)) {
       past.remove();
       return fill(value, series(context, key));
     }
     if (!entry) {
-      const listed = keyTable(context, "Entries", { pattern: `${id}/*`, partitions: 1 });
+      const listed = keyTable(named, "Entries", { pattern: `${id}/*`, partitions: 1 });
       listed.catch(failure).then((rows) => fill(entries, rows && card("Entries", rows)));
     }
-    return stored ? show(context, key, stored, value) : fill(value, empty("This key has no value."));
+    return stored ? show(named, key, stored, value) : fill(value, empty("This key has no value."));
   };
   load().catch((error) => fill(value, failure(error)));
   history(context, key).catch(failure).then((rows) => fill(changes, rows));
-  const name = h("span", { title: id }, id);
-  topic(context, id).then((found) => found && fill(name, found), () => {});
-  return [title(entry ? [h("a", { href: route("object", { collection, key: id }) }, name), " / ", entry] : name), value, entries, past];
+  return [title(name), value, entries, past];
 }
 
-/**
- * Returns the ROS topic that an object stores, if any.
- * @type {(context: Context, id: string) => Promise<string | undefined>}
- */
-async function topic({ session, collection, signal }, id) {
-  if (!id.includes("::dds_::")) return undefined;
-  const [first] = await records(url([session.root, collection, "*", `${id}/**`], { keys: 1, limit: 1 }), signal);
-  return first?.ros_topic?.slice(1);
+/** @type {(context: Context, key: string) => import("./dom.js").Child} */
+function heading({ collection, captures }, key) {
+  const [id, entry] = key.split("/");
+  const [object, whole] = [id, key].map((stored) => ownName(captures, stored));
+  if (!entry) return object;
+  const rest = whole.startsWith(`${object}/`) ? whole.slice(object.length + 1) : entry;
+  return [h("a", { href: route("object", { collection, key: id }) }, object), " / ", rest];
 }
 
 /** @type {(context: Context, key: string, stored: import("./stored.js").Stored, place: HTMLElement) => Promise<void>} */

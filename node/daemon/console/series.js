@@ -1,6 +1,6 @@
 // One key of a series: a chart of one of its numbers, and some of its samples.
 
-import { json, records as readRecords, url } from "./api.js";
+import { records as readRecords, request, url } from "./api.js";
 import { plot } from "./chart.js";
 import { empty, failure, field, fill, h, table } from "./dom.js";
 import { counted, isJson, preview, timestamp } from "./format.js";
@@ -13,10 +13,13 @@ const GAP = 3;
 
 /** @typedef {import("./app.js").Context} Context */
 
-/** @type {(context: Context) => Promise<boolean>} */
-export async function isSeries({ session, collection, signal }) {
-  const { capture = [] } = await json(url([session.root, "@meta", collection]), signal);
-  return capture.some(({ series }) => series);
+/**
+ * Returns the end of the node's current second. The node selects the samples, and the browser's clock may differ.
+ * @type {(context: Context) => Promise<number>}
+ */
+async function nodeTime({ signal }) {
+  const { headers } = await request("console/session", { method: "HEAD", signal });
+  return Date.parse(headers.get("Date")) + 999 || Date.now();
 }
 
 /**
@@ -37,29 +40,28 @@ function read({ session, collection, signal }, key, seconds, intervals, of) {
   return readRecords(of === undefined ? path : `${path}&of=${encodeURIComponent(of)}`, signal);
 }
 
-/** @type {(records: any[], title: string) => import("./dom.js").Child} */
-function draw(records, title) {
-  const points = records.map(({ time, value }) => ({ time: Date.parse(time), ...JSON.parse(value) })).filter(({ count }) => count);
-  if (!points.length) return empty("The samples have no JSON number to draw.");
-  const [first, last] = [points[0].time, points.at(-1).time];
+/** @type {(records: any[], title: string, start: number, end: number) => import("./dom.js").Child} */
+function draw(records, title, start, end) {
+  const all = records.map(({ time, value }) => ({ time: Date.parse(time), ...JSON.parse(value) })).filter(({ count }) => count);
+  const points = all.filter(({ time }) => time <= end);
+  const omitted = points.length < all.length && empty("The chart omits samples whose time is ahead of the node's clock.");
+  if (!points.length) return omitted || empty("The samples have no JSON number to draw.");
   const [low, high] = [Math.min(...points.map(({ min }) => min)), Math.max(...points.map(({ max }) => max))];
   const distances = points.map(({ time }, at) => time - (points[at - 1]?.time ?? -Infinity));
   const usual = distances.slice(1).sort((one, other) => one - other)[(points.length - 2) >> 1] ?? 0;
-  const scale = (value, from, to) => (from === to ? 50 : (100 * (value - from)) / (to - from)).toFixed(2);
   // The labels need more digits the closer they are.
   const size = Math.max(Math.abs(low), Math.abs(high));
   const maximumSignificantDigits = low === high ? 7 : Math.min(3 + Math.ceil(Math.log10(size / (high - low) || 1)), 15);
   const notation = size >= 1e15 ? "scientific" : size >= 1e6 ? "compact" : "standard";
   const format = (number) => number.toLocaleString("en-US", { maximumSignificantDigits, notation });
-  const line = (name, tone, figure) => {
-    const segment = (point, at) =>
-      `${distances[at] > GAP * usual ? "M" : "L"}${scale(point.time, first, last)} ${scale(point[name], high, low)}h0`;
-    return { name, tone, figure: format(figure), path: points.map(segment).join("") };
-  };
+  const line = (name, tone, figure) => ({ name, tone, figure, values: points.map((point) => point[name]) });
+  // The first interval may begin before the range.
+  const place = ({ time }, at) => ({ x: Math.max((100 * (time - start)) / (end - start), 0), label: timestamp(time), followsGap: distances[at] > GAP * usual });
   const samples = points.reduce((sum, { count }) => sum + count, 0);
   const mean = points.reduce((sum, point) => sum + (point.mean * point.count) / samples, 0);
-  const drawn = [line("mean", "reads", mean), line("min", "lists", low), line("max", "writes", high)];
-  return [plot(title, drawn, [high, (high + low) / 2, low].map(format), [first, last].map(timestamp)), empty(counted(samples, "sample"))];
+  const lines = [line("mean", "reads", mean), line("min", "lists", low), line("max", "writes", high)];
+  const drawing = plot({ title, points: points.map(place), lines, range: [low, high], ends: [start, end].map(timestamp), format });
+  return [drawing, empty(counted(samples, "sample")), omitted];
 }
 
 /** @type {(context: Context, key: string) => HTMLElement[]} */
@@ -67,25 +69,29 @@ export function series(context, key) {
   const [place, number] = [h("div", { class: "series" }), h("select", { onchange: () => show() })];
   const range = h("select", { onchange: () => show() }, Object.keys(RANGES).map((name) => h("option", {}, name)));
   range.value = "day";
-  let latest = 0;
-  const content = async (seconds, chosen) => {
-    const samples = (await read(context, key, seconds, SHOWN_SAMPLES)).reverse();
+  let loading;
+  const content = async (seconds, chosen, current) => {
+    const samples = (await read(current, key, seconds, SHOWN_SAMPLES)).reverse();
     if (!samples.length) return empty("This key has no sample in that range.");
     const fields = [...new Set(samples.flatMap(({ value }) => (isJson(value) ? pointers(JSON.parse(value)) : [])))];
     const of = fields.includes(chosen) ? chosen : (fields.find((pointer) => !pointer.includes("/header/stamp/")) ?? fields[0]);
     fill(number, fields.map((pointer) => Object.assign(h("option", {}, pointer || "the value"), { value: pointer })));
     number.value = of;
     const rows = samples.map((sample) => [timestamp(sample.time), h("code", { class: "preview" }, preview(sample))]);
-    const records = fields.length ? await read(context, key, seconds, POINTS, of) : [];
+    const records = fields.length ? await read(current, key, seconds, POINTS, of) : [];
     const skipped = records.reduce((sum, { value }) => sum + (JSON.parse(value).undecodable ?? 0), 0);
     const warning = skipped > 0 && failure(new Error(`The chart omits ${counted(skipped, "message")} that cannot be decoded.`));
-    return [draw(records, of || "The value"), warning, table("Samples", ["Time", "Last sample of each tenth of the range"], rows)];
+    const end = await nodeTime(current);
+    const chart = draw(records, of || "The value", end - 1000 * seconds, end);
+    return [chart, warning, table("Samples", ["Time", "Last sample of each tenth of the range"], rows)];
   };
   const show = async () => {
-    const turn = ++latest;
+    loading?.abort();
+    loading = new AbortController();
+    const signal = AbortSignal.any([context.signal, loading.signal]);
     fill(place, empty("Loading…"));
-    const shown = await content(RANGES[range.value], number.value).catch(failure);
-    if (turn === latest) fill(place, shown);
+    const shown = await content(RANGES[range.value], number.value, { ...context, signal }).catch(failure);
+    if (!signal.aborted) fill(place, shown);
   };
   show();
   return [h("div", { class: "controls" }, field("Last", range), field("Number", number)), place];

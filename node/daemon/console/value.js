@@ -3,6 +3,7 @@
 import { request } from "./api.js";
 import { failure, fill, h } from "./dom.js";
 import { bytes, isJson, jsonTokens } from "./format.js";
+import { ownName } from "./names.js";
 import { isDecoded, isWhole, pathOf } from "./stored.js";
 
 const SHOWN_BYTES = 1024;
@@ -57,7 +58,7 @@ export function display(context, key, stored) {
 
 /** @type {(context: Context, key: string, stored: Stored, format: string) => Promise<HTMLElement[]>} */
 async function image(context, key, stored, format) {
-  const shown = h("img", { alt: `The image in ${key}`, src: await blobUrl(context, key, stored, `image/${format}`) });
+  const shown = h("img", { alt: `The image in ${ownName(context.captures, key)}`, src: await blobUrl(context, key, stored, `image/${format}`) });
   // The browser knows the size before it decodes the pixels, which it does only to draw them.
   await new Promise((resolve, reject) => {
     shown.addEventListener("load", resolve);
@@ -73,7 +74,8 @@ export async function download(context, key, stored) {
   // The writer of a key must not choose which program opens the file.
   const known = isDecoded(stored) ? "cdr" : imageFormat(stored);
   const extension = known ?? (stored.text === null ? "bin" : isJson(stored.text) ? "json" : "txt");
-  const name = key.endsWith(`.${extension}`) ? key : `${key}.${extension}`;
+  const own = ownName(context.captures, key);
+  const name = own.endsWith(`.${extension}`) ? own : `${own}.${extension}`;
   h("a", { href: await blobUrl(context, key, stored, "application/octet-stream"), download: name.replaceAll("/", "_") }).click();
 }
 
