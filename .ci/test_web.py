@@ -7,11 +7,14 @@ import base64
 import functools
 import http.client
 import http.server
+import importlib
+import io
 import json
 import os
 import re
 import shutil
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +28,7 @@ import schemathesis
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis.configuration import set_hypothesis_home_dir
 from hypothesis.strategies import SearchStrategy
-from nodes import DEADLINE, PROGRAM, REPOSITORY, Node, running, until
+from nodes import DEADLINE, PROGRAM, REPOSITORY, Node, prepare_cluster, running, until
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -81,10 +84,11 @@ def call(node: Node, method: str, path: str, body: str | None = None, **headers:
 
 
 def lines(node: Node, path: str) -> list[Any]:
-    """Returns the lines of a list or replay, which must match the OpenAPI description."""
+    """Returns the lines of a list or replay, which must match the OpenAPI description and the list as an array."""
     found = [json.loads(line) for line in node.http(f"/odgm/{path}").splitlines()]
     components = json.loads(node.http("/openapi.json"))["components"]
     jsonschema_rs.validate({"items": {"$ref": "#/components/schemas/Line"}, "components": components}, found)
+    assert json.loads(node.http("/odgm/" + re.sub(r"\*+", r"\g<0>.json", path, count=1))) == found
     return found
 
 
@@ -92,6 +96,11 @@ def connect(page: Page, **fields: str) -> None:
     for name, value in fields.items():
         page.locator(f"[name={name}]").fill(value)
     page.get_by_role("button", name="Connect").click()
+
+
+def from_manual(language: str, node: Node) -> str:
+    [text] = re.findall(f"```{language}\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)
+    return str(text).replace("http://127.0.0.1:8090", node.url)
 
 
 def test_what_is_no_origin_is_refused() -> None:
@@ -133,9 +142,8 @@ def test_a_page_sends_conditions_and_reads_all_headers(page: Page, node: Node, g
     described = json.loads(node.http("/openapi.json"))["components"]["responses"]["Value"]["headers"]
     assert statuses == [304, 200, 412] and {name.lower() for name in described} <= set(names)
 
-    [example] = re.findall(r"```js\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)
     with page.expect_console_message(lambda line: line.text == '{"battery": 80}'):
-        page.evaluate(f"async () => {{ {example.replace('http://127.0.0.1:8090', node.url)} }}")
+        page.evaluate(f"async () => {{ {from_manual('js', node)} }}")
 
 
 def test_the_dashboard_follows_and_commands_the_fleet(page: Page, node: Node, grid: odgm.Grid) -> None:
@@ -180,6 +188,85 @@ def test_the_dashboard_obeys_roles_and_survives_a_restart(page: Page, origin: st
         assert call(node, "PUT", "/site/a/default/*/r2", "{}", Authorization=admin).status == 200
         assert call(node, "DELETE", "/site/a/default/*/r1", Authorization=admin).status == 200
         expect(page.locator("h2")).to_have_text(["r2"])
+
+
+def test_pages_report_an_outage_and_then_catch_up(page: Page, origin: str, tmp_path: Path) -> None:
+    """One frozen node is every kind of outage at once: of the page's node, of one partition, and of all watched ones."""
+    nodes = prepare_cluster(tmp_path, {"name": "default", "replicas": 3}, {"name": "fleet", "partitions": 3, "replicas": 1})
+    for node in nodes:
+        node.config["http"] |= {"data": True, "origins": [origin]}
+    own, _, frozen = nodes
+
+    def tab(url: str = page.url) -> Page:
+        opened = page.context.new_page()
+        opened.goto(url)
+        return opened
+
+    def record(name: str, key: str) -> None:
+        script = """([name, url]) => {
+            const [source, log] = [new EventSource(url), Object.assign(document.createElement("p"), { id: name })];
+            document.body.append(log);
+            for (const type of ["open", "put", "stale", "live", "busy", "compacted"]) {
+                source.addEventListener(type, ({ data }) => log.append(`${JSON.parse(data ?? "{}").value ?? type};`));
+            }
+        }"""
+        plain.evaluate(script, [name, f"{own.url}/odgm/@ev/fleet/*/{key}"])
+
+    with running(nodes), odgm.connect(own.endpoint, timeout=DEADLINE) as grid:
+        fleet = grid.collection("fleet")
+        fleet.put_many({f"r{number}": {"status": "idle", "battery": 80} for number in range(8)})
+        shards = json.loads(own.http("/odgm/@meta/fleet"))["shards"]
+        hosts = {key["object"]: shards[key["partition"]]["replicas"] for key in lines(own, "fleet/**")}
+        lost = sorted(name for name in hosts if hosts[name] == [frozen.name])
+        kept = min(hosts.keys() - lost)
+        stalled, plain = tab(), tab()
+        connect(page, grid=f"{own.url}/odgm", collection="fleet")
+        connect(stalled, grid=f"{frozen.url}/odgm")
+        tail, stalled_tail = tab(f"{own.url}/#/tail?collection=fleet"), tab(f"{frozen.url}/#/tail?collection=default")
+        states = [it.get_by_role("status").first for it in (page, tail, stalled, stalled_tail)]
+        script = from_manual("js", frozen).replace("console.log", "document.querySelector('main').append")
+        plain.evaluate(f"async () => {{ {script} }}")
+        record("one", lost[0])
+        expect(plain.locator("#one")).to_have_text("open;")
+        expect(plain).to_have_title("Live")
+        for state in states:
+            expect(state).to_contain_text("live", ignore_case=True)
+
+        with frozen.frozen():
+            record("late", "*")
+            for state in states[:2]:
+                expect(state).to_contain_text("stale", ignore_case=True)
+            expect(page.locator("article[inert] h2")).to_have_text(lost)
+            fleet.merge(kept, {"status": "busy"})
+            expect(page.get_by_label(kept)).to_contain_text("busy")
+            expect(tail.locator("tbody a")).to_have_text([kept])
+            for width in (1280, 390) if (directory := os.environ.get("SCREENSHOTS")) else ():
+                for name, shown in ("dashboard", page), ("events", tail):
+                    shown.set_viewport_size({"width": width, "height": 700})
+                    shown.screenshot(path=f"{directory}/{name}-stale-{width}.png")
+            connect(page)
+            expect(page.locator("h2")).to_have_text(sorted(hosts.keys() - lost))
+            expect(plain.locator("#late")).to_contain_text("stale;")
+            expect(plain.locator("#one")).to_contain_text("busy;")
+            expect(plain).to_have_title("Stale")
+            for state in states[2:]:
+                expect(state).to_contain_text("reconnecting", ignore_case=True)
+            grid.collection("default").put("r1", "missed")
+
+        fleet.put(lost[0], "back")
+        expect(plain.locator("#one")).to_contain_text("back;")
+        expect(plain.locator("#late")).to_contain_text("compacted;")
+        expect(plain.locator("main")).to_have_text('{"battery": 80}missed')
+        expect(stalled_tail.locator("tbody")).to_contain_text("missed")
+        expect(states[0]).to_have_text("Live: 8 robots")
+        for state in states:
+            expect(state).to_contain_text("live", ignore_case=True)
+
+
+def test_wrong_options_of_streams_and_arrays_are_refused(node: Node) -> None:
+    for wrong in "heartbeat=5s", "after=x":
+        assert call(node, "GET", f"/odgm/@ev/default/**?{wrong}", Accept="text/event-stream").status == 400
+    assert call(node, "PUT", "/odgm/default/*.json?key=a", "1").status == 405
 
 
 def test_http_and_the_command_line_read_filters_alike(node: Node, grid: odgm.Grid) -> None:
@@ -260,6 +347,63 @@ def test_traffic_is_counted(node: Node, grid: odgm.Grid) -> None:
     grown = {name: count - before.get(name, 0) for name, count in counts().items()}
     assert grown['requests_total{route="data",method="other",status="405"}'] == 1
     assert (grown["connections_total"], grown["event_streams_total"], grown["events_total"]) == (3, 1, 1)
+
+
+def test_a_generated_client_uses_the_grid(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("no_proxy", "*")
+    (tmp_path / "config.yaml").write_text("post_hooks: []")
+    options = f"--url {node.url}/openapi.json --meta none --output-path grid --config config.yaml --fail-on-warning"
+    subprocess.run([sys.executable, "-m", "openapi_python_client", "generate", *options.split()], cwd=tmp_path, check=True)
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "manual.py").write_text(from_manual("python", node))
+    manual, models, types = map(importlib.import_module, ["manual", "grid.models", "grid.types"])
+    assert capsys.readouterr().out.splitlines() == ["""b'{"battery":80}'""", 'r7 {"battery":80}']
+    unused = {path.stem for path in (tmp_path / "grid/api/default").glob("[a-z]*.py")}
+
+    def use(name: str, *path: object, **options: object) -> Any:
+        unused.discard(name)
+        if "op" in options:
+            options["op"] = getattr(models, f"{name.title().replace('_', '')}Op")(options["op"])
+        if isinstance(body := options.get("body"), bytes):
+            options["body"] = types.File(io.BytesIO(body))
+        result = importlib.import_module(f"grid.api.default.{name}").sync(*path, client=manual.client, **options)
+        return result.payload.read() if isinstance(result, types.File) else result
+
+    assert use("change_collection", "jobs", op="create", body=models.Description(partitions=1))["partitions"] == 1
+    assert (use("list_", "jobs", "*", key="*"), use("get_object", "jobs", "a").code) == ([], "NOT_FOUND")
+    for kind, *key in ("object", "ü b"), ("entry", "a", "n"):
+        assert use(f"put_{kind}", "jobs", *key, body=0).version == 1
+        assert use(f"change_{kind}", "jobs", *key, op="increment", by=2).value == "2"
+        assert use(f"get_{kind}", "jobs", *key) == b"2"
+        assert use(f"delete_{kind}", "jobs", *key).revision
+    assert [change.kind for change in use("changes", "jobs", "*", key="ü b")] == ["put", "put", "delete"]
+    assert "delete" in use("watch", "jobs", "*", key="ü b")
+    assert use("put_bytes", "jobs", key="raw", body=b"\xff").revision
+    assert use("get_near", "jobs", key="raw") == b"\xff"
+    listed, end = use("list_", "jobs", "*", key="*", end=models.ListEnd(1))
+    assert (listed.base64, end.count) == ("/w==", 1)
+    assert use("change_partition", "jobs", 0, op="peek").partition == 0
+    assert use("change_partition", "jobs", 0, op="claim", ttl="1h", body=b"worker").object_ == "raw"
+    assert use("get_entry", "jobs", "raw", "claim") == b"worker"
+    assert use("change_bytes", "jobs", key="dock", op="lock", ttl="1h", body=b"holder").value
+    transaction = models.Transaction.from_dict({"then": [{"increment": {"object": "done"}}]})
+    assert use("change_partition", "jobs", 0, op="txn", body=transaction).results[0].value == "1"
+
+    assert use("get_meta", "jobs").partitions == use("get_collection", "jobs").partitions == 1
+    assert "jobs" in [it.collection for it in use("list_collections")]
+    assert use("list_nodes")[0].name == use("get_node", node.name).name == use("get_shard", "jobs", 0)["serving"]
+    assert use("list_robots") == []
+    for report in (
+        *map(use, ["get_cluster", "get_health", "get_status"]),
+        use("change_cluster", op="finalize"),
+        use("change_node", node.name, op="undrain"),
+        use("change_shard", "jobs", 0, op="check"),
+    ):
+        assert report.to_dict() and not isinstance(report, models.Refusal)
+    assert all(use(name).strip() for name in ("get_liveness", "get_readiness", "get_metrics"))
+    assert not unused
 
 
 def exercise(cases: SearchStrategy[schemathesis.Case[Any]], count: int, **path: str) -> set[int]:

@@ -107,11 +107,12 @@ pub(super) async fn serve(
         Target::Objects(objects) => {
             let key = objects.key(keys)?;
             visitor.check_query(&key)?;
-            let is_list =
-                objects.has_wildcard() || LIST_PARAMETERS.iter().any(|name| parameters.contains_key(*name));
+            let is_list = objects.is_array
+                || objects.has_wildcard()
+                || LIST_PARAMETERS.iter().any(|name| parameters.contains_key(*name));
             match objects.plane {
                 Plane::Command => Err(wrong_method("a command needs POST", "POST")),
-                Plane::Event if accepts_events(headers) => {
+                Plane::Event if accepts_events(headers) && !objects.is_array => {
                     visitor.check_subscribe(&key)?;
                     events::stream(&site, &seat, objects, parameters, (headers, access)).await
                 }
@@ -143,6 +144,7 @@ fn check_enabled(data: DataAccess, is_read: bool) -> Result<()> {
 /// Turns a write into the command that it means.
 fn as_command(objects: Objects, method: &Method, parameters: &mut Parameters) -> Result<Objects> {
     let implied = match (objects.plane, method) {
+        _ if objects.is_array => return Err(wrong_method("a list can only be read", "GET, HEAD")),
         (Plane::Data | Plane::Command, &Method::POST) => None,
         (Plane::Data, &Method::PUT) => Some("put"),
         (Plane::Data, &Method::DELETE) => Some("delete"),

@@ -1,6 +1,7 @@
-//! Lists and replays as JSON lines. Apart from a [`Sweep`], a page is requested only when the caller has read the
-//! previous one.
+//! Lists and replays as JSON lines or as one JSON array. Apart from a [`Sweep`], a page is requested only when the
+//! caller has read the previous one.
 
+use std::fmt::Display;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -53,6 +54,8 @@ struct Lines {
     sweep: Option<Sweep>,
     /// The progress in the first remaining partition, after its first page.
     progress: Option<Progress>,
+    /// Whether the response has any text yet.
+    has_begun: bool,
 }
 
 #[derive(Clone)]
@@ -111,6 +114,7 @@ pub(super) async fn stream(
     };
     let omitted =
         (objects.other_keys > 0).then(|| [("odgm-ros-other-types", objects.other_keys.to_string())]);
+    let media_type = if objects.is_array { "application/json" } else { "application/jsonl" };
     let mut lines = Lines {
         site,
         objects,
@@ -124,6 +128,7 @@ pub(super) async fn stream(
         newest,
         sweep,
         progress: None,
+        has_begun: false,
     };
     // The first page decides the status. A later refusal is the last line.
     let first = lines.page().await?;
@@ -133,11 +138,11 @@ pub(super) async fn stream(
         }
         let page = lines.page().await.unwrap_or_else(|error| {
             lines.partitions = 0..0;
-            format!("{}\n", String::from_utf8_lossy(&error.refusal.encode().payload)).into()
+            lines.join(&[String::from_utf8_lossy(&error.refusal.encode().payload)]).into()
         });
         Some((page, (lines, seat)))
     });
-    Ok(([(header::CONTENT_TYPE, "application/jsonl")], omitted, streamed(first, rest)).into_response())
+    Ok(([(header::CONTENT_TYPE, media_type)], omitted, streamed(first, rest)).into_response())
 }
 
 /// Turns a `where` that is given as text into the JSON that the shards take.
@@ -165,6 +170,7 @@ impl Lines {
             let text = turn.run(self.text()).await?;
             let bytes = text.len();
             if site.memory.lists.try_grow(&mut reserved, bytes) {
+                self.has_begun |= bytes > 0;
                 return Ok(reserved.attach(text.into()));
             }
             // Nothing is held while waiting, so the page is requested again.
@@ -218,7 +224,21 @@ impl Lines {
                 lines.extend(self.wants_end.then(|| json!(end)));
             }
         }
-        Ok(lines.iter().map(|line| format!("{line}\n")).collect())
+        Ok(self.join(&lines))
+    }
+
+    /// Returns the text of the next records, and closes an array if no partition remains.
+    fn join(&self, records: &[impl Display]) -> String {
+        if !self.objects.is_array {
+            return records.iter().map(|record| format!("{record}\n")).collect();
+        }
+        let before = |index| if self.has_begun || index > 0 { ",\n" } else { "[" };
+        let mut text: String =
+            records.iter().enumerate().map(|(index, record)| format!("{}{record}", before(index))).collect();
+        if self.partitions.is_empty() {
+            text.push_str(if self.has_begun || !records.is_empty() { "]\n" } else { "[]\n" });
+        }
+        text
     }
 
     async fn fetch_from(

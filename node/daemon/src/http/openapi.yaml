@@ -29,7 +29,7 @@ paths:
         5XX: *refused
     put:
       operationId: putObject
-      summary: Set the value of an object
+      summary: Set the value of an object to JSON
       parameters: &put
         - &ttl {name: ttl, in: query, description: The time to live, schema: *duration}
         - &ifCreated {name: if_created, in: query, description: "The required `created_revision`, such as the token of a lock", schema: &number {type: integer, format: int64, minimum: 0}}
@@ -39,11 +39,9 @@ paths:
         - *ifNoneMatch
         - *timeout
       requestBody: &payload
-        description: Any bytes. Content-Type is stored as their encoding
-        content:
-          application/json: {schema: {}, example: {battery: 80}}
-          text/plain: {schema: *string}
-          application/octet-stream: {schema: {type: string, format: binary}}
+        description: Any JSON. `putBytes` and `changeBytes` take other values
+        # Generators cannot tell a body without a type from its alternatives.
+        content: {application/json: {schema: {}, example: {battery: 80}}}
       responses: &written
         "200": {$ref: "#/components/responses/Written"}
         4XX: *refused
@@ -78,18 +76,30 @@ paths:
     put: {operationId: putEntry, summary: Set an entry, parameters: *put, requestBody: *payload, responses: *written}
     post: {operationId: changeEntry, summary: Run a command on an entry, parameters: *command, requestBody: *payload, responses: *written}
     delete: {operationId: deleteEntry, summary: Delete an entry, parameters: *delete, responses: *written}
+  /odgm/{collection}/*:
+    parameters:
+      - *collection
+      - &key {name: key, in: query, required: true, example: alice/state, description: "`OBJECT` or `OBJECT/ENTRY`", schema: *string}
+    put:
+      operationId: putBytes
+      summary: Set an object or an entry to any bytes
+      parameters: *put
+      requestBody: &bytes
+        description: Any bytes. Content-Type is stored as their encoding
+        content: {application/octet-stream: {schema: &binary {type: string, format: binary}, example: "{}"}}
+      responses: *written
+    post: {operationId: changeBytes, summary: "Run a command with any bytes, such as the name of a lock's holder", parameters: *command, requestBody: *bytes, responses: *written}
   /odgm/@near/{collection}/*:
     get:
       operationId: getNear
       summary: Read a key from the nearest replica, which may be stale
-      parameters:
-        - *collection
-        - {name: key, in: query, required: true, example: alice, description: "`OBJECT` or `OBJECT/ENTRY`", schema: *string}
+      parameters: [*collection, *key]
       responses: *value
-  /odgm/{collection}/{partition}:
+  /odgm/{collection}/{partition}.json:
     get:
       operationId: list
       summary: List keys, one partition after another
+      description: &lines Without `.json`, the response has one item in each line, as `application/jsonl`.
       parameters:
         - *collection
         - &partitions {name: partition, in: path, required: true, example: "*", description: "A number, or `*` for all", schema: {type: string, pattern: '^(\*|[0-9]{1,4})$'}}
@@ -118,25 +128,23 @@ paths:
         - {name: of, in: query, description: The JSON pointer of the number that each interval summarizes, schema: *string}
         - *cons
         - *timeout
-      responses:
+      responses: &listed
         "200":
-          description: A `Line` in each line. A refusal after the first page is the last line
-          content:
-            application/jsonl: &lines {x-itemSchema: {$ref: "#/components/schemas/Line"}}
+          description: The keys, and the ENDs if requested. A refusal after the first page is the last item
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Line"}}}}
         4XX: *refused
         5XX: *refused
-  /odgm/@ev/{collection}/{partition}:
+  /odgm/@ev/{collection}/{partition}.json:
     get:
       operationId: changes
-      summary: Replay or watch changes
-      description: "`Accept: text/event-stream` makes it a watch, which takes only `key`, `captured`, `from`, `preview` and `raw`."
+      summary: Replay changes
+      description: *lines
       parameters:
         - *collection
         - *partitions
-        - {name: key, in: query, required: true, example: "**", description: A key or a pattern, schema: *string}
-        - {name: from, in: query, description: "The first revision, or `now`", schema: {type: string, pattern: "^(now|[0-9]+)$"}}
+        - &changed {name: key, in: query, required: true, example: "**", description: A key or a pattern, schema: *string}
+        - &from {name: from, in: query, description: "The first revision, or `now`", schema: {type: string, pattern: "^(now|[0-9]+)$"}}
         - {name: last, in: query, description: "Only the newest changes of each partition. Needs `preview`", schema: {type: integer, minimum: 1, maximum: 1000}}
-        - {name: Last-Event-ID, in: header, description: Continues a watch after this event, schema: *string}
         - *limit
         - *end
         - *keys
@@ -144,12 +152,29 @@ paths:
         - *captured
         - *raw
         - *timeout
+      responses: *listed
+  /odgm/@ev/{collection}/{partition}:
+    get:
+      operationId: watch
+      summary: Watch changes
+      description: "Needs `Accept: text/event-stream`, and a client that reads a response as it arrives. Without that header, it is a replay."
+      parameters:
+        - *collection
+        - *partitions
+        - *changed
+        - *from
+        - {name: heartbeat, in: query, description: "Send `live` or `stale` at once and every 5 s", schema: *flag}
+        - {name: Last-Event-ID, in: header, description: Continues after this event, schema: *string}
+        - {name: after, in: query, description: "The same, unless the header is given", schema: *string}
+        - *preview
+        - *captured
+        - *raw
       responses:
         "200":
           description: >-
-            A `Line` in each line, or server-sent events: `put` and `delete` with a `Key`, and `compacted`, `busy`
-            and `refused` with a `Refusal`
-          content: {application/jsonl: *lines, text/event-stream: {}}
+            Server-sent events: `put` and `delete` with a `Key`, `live` with an empty object, and `stale`, `compacted`,
+            `busy` and `refused` with a `Refusal`
+          content: {text/event-stream: {schema: *string}, application/jsonl: {x-itemSchema: {$ref: "#/components/schemas/Line"}}}
         4XX: *refused
         5XX: *refused
   /odgm/@cmd/{collection}/{partition}:
@@ -170,7 +195,7 @@ paths:
         description: The transaction, or the name of the worker
         content:
           application/json: {schema: {$ref: "#/components/schemas/Transaction"}, example: {then: [{increment: {object: alice, entry: visits}}]}}
-          text/plain: {schema: *string}
+          application/octet-stream: {schema: *binary}
       responses:
         "200":
           description: The outcome
@@ -331,7 +356,7 @@ components:
         Odgm-Ros-Type: {description: The type of a ROS message that was decoded to JSON, schema: *string}
         Odgm-Encoding: {description: The exact encoding, schema: *string}
         Odgm-Attachment: {description: "The writer's attachment, in base64", schema: *string}
-      content: {"*/*": {}}
+      content: {application/octet-stream: {schema: *binary}, "*/*": {}}
     Written:
       description: The change is durable and applied
       headers: {ETag: *etag}

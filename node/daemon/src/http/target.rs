@@ -22,6 +22,8 @@ pub(super) type Parameters = BTreeMap<String, String>;
 const CAPTURED: &str = "captured";
 /// The parameter that selects the samples of a series.
 const TIME: &str = "_time";
+/// The suffix of the partition that selects an array. Of a request, only the path is the same in all generated clients.
+const ARRAY: &str = ".json";
 
 /// What a path addresses.
 #[derive(Debug)]
@@ -44,6 +46,8 @@ pub(super) struct Objects {
     pub(super) captured: CapturedNames,
     /// The number of further types and versions of a ROS topic, which `pattern` omits.
     pub(super) other_keys: usize,
+    /// Whether the partition has the suffix `.json`, which asks for a list as one JSON array.
+    pub(super) is_array: bool,
 }
 
 impl Target {
@@ -72,6 +76,8 @@ impl Target {
         let collection = collection(&if plane == Plane::Data { first } else { next()? })?;
         // No number contains `*`, so here it is a wildcard even if it is escaped.
         let (partition, mut pattern) = (next()?, chunks(segments)?);
+        let is_array = partition.ends_with(ARRAY);
+        let partition = partition.strip_suffix(ARRAY).unwrap_or(&partition).to_owned();
         if let Some(key) = parameters.remove("key") {
             if !pattern.is_empty() || partition == "**" {
                 return Err(invalid("with the parameter key, the path must end after the partition"));
@@ -93,6 +99,7 @@ impl Target {
             pattern,
             captured: CapturedNames::default(),
             other_keys: 0,
+            is_array,
         })))
     }
 
@@ -130,6 +137,7 @@ impl Target {
             pattern: "**".to_owned(),
             captured: CapturedNames::default(),
             other_keys: 0,
+            is_array: false,
         };
         parameters.insert(CAPTURED.to_owned(), name);
         Ok(Some(Target::Objects(objects)))
