@@ -2,6 +2,7 @@
 
 import { badge, card, h, route } from "./dom.js";
 import { duration, milliseconds, timestamp } from "./format.js";
+import { capturesOf, ownName } from "./names.js";
 import { hiddenNote, missingNodes, note, section } from "./report.js";
 
 /** The length of a list until the visitor asks for all of it. */
@@ -28,7 +29,7 @@ export function activity(cluster, report, query) {
     query.get("all") === name || lists[name].length <= SHOWN
       ? [lists[name], null]
       : [lists[name].slice(0, SHOWN), note(h("a", { href: route("activity", { all: name }) }, `Show all ${lists[name].length}`))];
-  return [h("h1", {}, "Activity"), missingNodes(cluster, report), timeline(report, ...shorten("events")), slow(report, ...shorten("slow"))];
+  return [h("h1", {}, "Activity"), missingNodes(cluster, report), timeline(report, ...shorten("events")), slow(cluster, report, ...shorten("slow"))];
 }
 
 /** @type {(report: any, events: any[], more: HTMLElement | null) => HTMLElement} */
@@ -45,10 +46,12 @@ function timeline({ unix_ms }, events, more) {
   return card("Timeline", h("ul", { class: "timeline", "aria-label": "Timeline" }, events.map(item)), more);
 }
 
-/** @type {(report: any, requests: any[], more: HTMLElement | null) => HTMLElement} */
-function slow({ slow_ms }, requests, more) {
+/** @type {(cluster: any, report: any, requests: any[], more: HTMLElement | null) => HTMLElement} */
+function slow(cluster, { slow_ms }, requests, more) {
+  // The key follows the partition.
+  const named = (collection, path) => path?.replace(/^([^/]+)\/([^*]+)$/, (_, partition, key) => `${partition}/${ownName(capturesOf(cluster, collection), key)}`);
   const cells = ({ node, age_ms, kind, collection, path, phases_us }) => [
-    h("code", {}, `${collection}/${path ?? "…"}`),
+    h("code", {}, `${collection}/${named(collection, path) ?? "…"}`),
     kind,
     node,
     duration(age_ms),

@@ -3,6 +3,7 @@
 import { locks, queues } from "./coordination.js";
 import { badge, h } from "./dom.js";
 import { compact, count, duration, timestamp } from "./format.js";
+import { capturesOf, ownStart } from "./names.js";
 import { hiddenNote, missingNodes, note, section, since } from "./report.js";
 
 const MIRROR_TONES = { following: "good", waiting: "warn", silent: "warn" };
@@ -15,7 +16,7 @@ export const applications = (cluster, report) => [
   locks(report),
   h("div", {}, queues(report)),
   captures(cluster, report),
-  mirrors(report),
+  mirrors(cluster, report),
   backups(cluster, report),
 ];
 
@@ -44,9 +45,9 @@ function captures({ collections }, { writes, captured_within_ms }) {
   return section("Captures", headings, collections.filter(({ capture }) => capture?.length).map(cells), "No collection captures keys.");
 }
 
-/** @type {(report: any) => HTMLElement} */
-function mirrors({ mirrors, unlisted_mirrors }) {
-  const label = ({ collection, objects }) => `${collection}${objects ? `/${objects}…` : ""}`;
+/** @type {(cluster: any, report: any) => HTMLElement} */
+function mirrors(cluster, { mirrors, unlisted_mirrors }) {
+  const label = ({ collection, objects }) => `${collection}${objects ? `/${ownStart(capturesOf(cluster, collection), objects)}…` : ""}`;
   const detail = ({ problem, age_ms }) => problem ?? (age_ms > 0 && `reported ${duration(age_ms)} ago`);
   const cells = (mirror) => [
     h("b", {}, label(mirror)),
