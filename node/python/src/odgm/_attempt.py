@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeAlias
 
 import zenoh
 
@@ -11,6 +11,9 @@ from ._channel import Channel
 from ._errors import Error, NotLeader, OutcomeUnknown, from_refusal
 from ._failover import is_served
 from ._values import Event
+
+Outcome: TypeAlias = _decode.Reply | Error | None
+"""A sample, a refusal, or no decisive reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +85,7 @@ class Attempt:
         self._channel.pending.discard(self._pending)
 
     def _end(self) -> None:
-        """An attempt that was not served is checked once more, so that a client whose timeouts are short moves too."""
-        self._pending.until = 0
-        if self.succeeded or (self.refusal is not None and is_served(self.refusal.code)):
-            self._channel.pending.discard(self._pending)
+        self._channel.settle(self._pending, is_served=self.succeeded or shows_service(self.refusal))
 
     def _take(self, reply: zenoh.Reply) -> bool:
         """Returns whether the reply decides the outcome. A refusal does not, because a sample may follow."""
@@ -108,11 +108,37 @@ class Attempt:
                     body,
                     bool(parameters.get("end") and is_complete),
                 )
-            elif _decode.answers(body, self.request.rid):
-                refusal = from_refusal(body)
-                if self.refusal is None or _weight(refusal) > _weight(self.refusal):
-                    self.refusal = refusal
+            else:
+                self.refusal = _stronger(self.refusal, body, self.request.rid)
         return self.succeeded
+
+
+def decide(replies: list[zenoh.Reply], rid: str | None) -> Outcome:
+    """Interprets the replies to a request that has a single sample."""
+    for reply in replies:
+        if (sample := reply.ok) is not None:
+            return _decode.reply(sample)
+    return _strongest_refusal(replies, rid)
+
+
+def shows_service(outcome: Outcome) -> bool:
+    """Returns whether the node has reached the serving replica."""
+    return isinstance(outcome, tuple) or (outcome is not None and is_served(outcome.code))
+
+
+def _strongest_refusal(replies: list[zenoh.Reply], rid: str | None) -> Error | None:
+    strongest = None
+    for reply in replies:
+        if (error := reply.err) is not None and (body := _decode.error_body(error)) and body["code"] != "END":
+            strongest = _stronger(strongest, body, rid)
+    return strongest
+
+
+def _stronger(earlier: Error | None, body: dict[str, Any], rid: str | None) -> Error | None:
+    if not _decode.answers(body, rid):
+        return earlier
+    refusal = from_refusal(body)
+    return refusal if earlier is None or _weight(refusal) > _weight(earlier) else earlier
 
 
 def _weight(refusal: Error) -> tuple[bool, bool, bool]:

@@ -15,7 +15,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import zenoh
 from zenoh.handlers import FifoChannel
@@ -28,9 +28,15 @@ from ._sender import Sender
 from ._waiting import Call, Signal, is_blocking, run
 
 _T = TypeVar("_T")
+Query: TypeAlias = tuple[str, bytes | None, str | None, bytes | None]
+"""A selector with its payload, encoding and attachment."""
 
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
+_QUEUE = FifoChannel(MAX_REPLIES)
+_UNCONSOLIDATED, _REMOTE = zenoh.ConsolidationMode.NONE, zenoh.Locality.REMOTE
+_UNBLOCKED_BYTES = 1024
+"""A request of this size fits into an empty transmission queue, even with the small frames of a datagram link."""
 _SHUTDOWN_TIMEOUT = 2.0
 _CLOSE_TIMEOUT = 5.0
 """How long `close` waits for the ends of locks and claims. It outlasts an election and a move."""
@@ -48,6 +54,13 @@ class Channel:
         self.session = session
         self._open_lasting = open_lasting
         self._lasting = None if open_lasting else session
+        self.can_move = open_lasting is not None
+        self._is_shared = not owned
+        """Whether the application can send on the session too."""
+        self.unanswered: object = None
+        """Identifies the last message of a task, until a reply shows that it has left, and with it all earlier ones."""
+        self.interrupts: set[Callable[[], None]] = set()
+        """Functions that end queries in flight, at a move and when the channel is closed."""
         self._opening = threading.Lock()
         self._in_use: list[zenoh.Session] = []
         self.pending: set[Pending] = set()
@@ -60,6 +73,7 @@ class Channel:
         self._cancel = zenoh.CancellationToken()
         self._closed = Signal()
         self._changed = threading.Condition()
+        self._observers: list[object] = []
         self._calls: set[object] = set()
         self.is_closing = False
         self.crash: str | None = None
@@ -84,19 +98,30 @@ class Channel:
         former, self._senders = self._senders, senders
         for replies in self._in_flight.copy():
             replies.end()
+        for interrupt in self.interrupts.copy():
+            interrupt()
         for sender in former.values():
             sender.close()
 
     def submit(self, job: Callable[[], None], *, is_urgent: bool = False) -> None:
         """Runs a job in the sending thread, if there is one."""
+        self.unanswered = True
         if (sender := self._senders.get(is_urgent)) is None:
             job()
         else:
             sender.submit(job)
 
+    def cannot_block(self, size: int) -> bool:
+        """Returns whether an event loop may send a request itself, because zenoh's queue is certainly empty."""
+        if self.unanswered is not None or self._is_shared or size > _UNBLOCKED_BYTES:
+            return False
+        senders = self._senders
+        return bool(senders) and not (senders[False].unfinished or senders[True].unfinished)
+
     def lasting_session(self) -> zenoh.Session:
         """Returns a session that no move closes."""
         check_not_forked()
+        self._is_shared = not self.can_move
         with self._opening:
             if self._lasting is None and self._open_lasting is not None and not self._closed.is_set():
                 self._lasting = self._open_lasting()
@@ -106,9 +131,15 @@ class Channel:
         """Registers a request or a watch, for which the channel moves if its node cannot serve `key`."""
         now = time.monotonic()
         pending = Pending(key, now + OVERDUE, now + seconds)
-        if self._open_lasting is not None:
+        if self.can_move:
             self.pending.add(pending)
         return pending
+
+    def settle(self, pending: Pending, *, is_served: bool) -> None:
+        """A request that was not served is checked once more, so that a client whose timeouts are short moves too."""
+        pending.until = 0
+        if is_served:
+            self.pending.discard(pending)
 
     def move_to(self, session: zenoh.Session) -> None:
         """Replaces the session. The queries in flight end without a reply."""
@@ -119,8 +150,7 @@ class Channel:
             with contextlib.suppress(zenoh.ZError):
                 cancel.cancel()  # type: ignore[no-untyped-call]
             # Closing does not release a blocked sender, and would block zenoh's only sending thread too.
-            with self._changed:
-                self._changed.wait_for(lambda: former not in self._in_use)
+            self._wait_for_calls(lambda: former not in self._in_use)
             _close(former)
 
         in_background("close", retire)
@@ -132,18 +162,24 @@ class Channel:
         for declare in self.after_move.copy():
             declare()
 
-    def on_session(self, operation: Callable[[zenoh.Session], _T]) -> _T:
+    def on_session(self, operation: Callable[..., _T], *arguments: object) -> _T:
         """Repeats an operation that failed, and thus sent nothing, because a move closed its session."""
-        with self.call():
-            while True:
-                self._in_use.append(session := self.session)
-                try:
-                    return operation(session)
-                except zenoh.ZError:
-                    if session is self.session:
-                        raise
-                finally:
-                    self._in_use.remove(session)
+        while True:
+            self._in_use.append(session := self.session)
+            try:
+                self.check_open()
+                return operation(session, *arguments)
+            except zenoh.ZError as error:
+                if session is self.session:
+                    raise self._explain(error) from error
+            finally:
+                self._in_use.remove(session)
+                if self._observers:
+                    self._notify()
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed.is_set()
 
     def check_open(self) -> None:
         check_not_forked()
@@ -164,14 +200,59 @@ class Channel:
             self.check_open()
             yield
         except zenoh.ZError as error:
-            self.check_open()
-            if self.session.is_closed():
-                raise closed("the zenoh session is closed") from None
-            raise Error(f"zenoh failed: {error}") from error
+            raise self._explain(error) from error
         finally:
+            self._calls.discard(call)
+            if self._observers:
+                self._notify()
+
+    def _explain(self, error: zenoh.ZError) -> BaseException:
+        self.check_open()
+        return closed("the zenoh session is closed") if self.session.is_closed() else Error(f"zenoh failed: {error}")
+
+    def _wait_for_calls(self, condition: Callable[[], bool], timeout: float | None = None) -> None:
+        self._observers.append(condition)
+        with self._changed:
+            self._changed.wait_for(condition, timeout)
+        self._observers.remove(condition)
+
+    def _notify(self) -> None:
+        if not is_forked():
             with self._changed:
-                self._calls.discard(call)
                 self._changed.notify_all()
+
+    def send(self, query: Query, timeout: float, handler: object, priority: zenoh.Priority | None = None) -> Any:
+        """Sends a query from this thread, which blocks while the link is congested."""
+        return self.on_session(self._send, query, timeout, handler, priority)
+
+    def _send(
+        self, session: zenoh.Session, query: Query, timeout: float, handler: Any, priority: zenoh.Priority | None
+    ) -> Any:
+        selector, payload, encoding, attachment = query
+        return session.get(
+            selector,
+            handler,
+            consolidation=_UNCONSOLIDATED,
+            timeout=max(timeout, 0.001),
+            payload=payload,
+            encoding=encoding,
+            attachment=attachment,
+            priority=priority,
+            allowed_destination=None if self._is_shared else _REMOTE,
+            cancellation_token=self._cancel if handler is _QUEUE else _callbacks,
+        )
+
+    def exchange(self, query: Query, timeout: float) -> list[zenoh.Reply]:
+        """Blocks until a query has its first sample or has ended, and returns the replies."""
+        return self.on_session(self._exchange, query, timeout)
+
+    def _exchange(self, session: zenoh.Session, query: Query, timeout: float) -> list[zenoh.Reply]:
+        replies = []
+        for reply in self._send(session, query, timeout, _QUEUE, None):
+            replies.append(reply)
+            if reply.err is None:
+                break
+        return replies
 
     def get(
         self,
@@ -183,22 +264,11 @@ class Channel:
         is_urgent: bool = False,
     ) -> Replies:
         def query(handler: Any, seconds: float) -> Any:
-            return self.on_session(
-                lambda session: session.get(
-                    selector,
-                    handler,
-                    consolidation=zenoh.ConsolidationMode.NONE,
-                    timeout=max(seconds, 0.001),
-                    payload=payload,
-                    encoding=encoding,
-                    attachment=attachment,
-                    priority=zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None,
-                    cancellation_token=self._cancel if isinstance(handler, FifoChannel) else _callbacks,
-                )
-            )
+            priority = zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None
+            return self.send((selector, payload, encoding, attachment), seconds, handler, priority)
 
         if is_blocking():
-            return ThreadReplies(query(FifoChannel(MAX_REPLIES), timeout))
+            return ThreadReplies(query(_QUEUE, timeout))
         self.check_open()
         replies = TaskReplies(timeout, self._in_flight)
         self.submit(lambda: replies.send(query), is_urgent=is_urgent)
@@ -270,8 +340,7 @@ class Channel:
             _close(self.session)
             if self._lasting is not None and self._lasting is not self.session:
                 _close(self._lasting)
-        with self._changed:
-            self._changed.wait_for(lambda: not self._calls, _SHUTDOWN_TIMEOUT)
+        self._wait_for_calls(lambda: not (self._calls or self._in_use), _SHUTDOWN_TIMEOUT)
         _open.discard(self)
         _serving_tasks.discard(self)
 

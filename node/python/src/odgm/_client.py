@@ -1,25 +1,30 @@
 """Routes a request to its partition, and retries it until its outcome is known."""
 
+import asyncio
+import contextlib
 import json
 import math
+import os
 import time
-import uuid
-import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 import zenoh
 
 from . import _encode
 from ._attempt import Attempt, Request
+from ._batcher import Batcher
 from ._capture import Capture
 from ._channel import Channel
 from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
 from ._retry import Retry
+from ._routes import Routes, partition_of
 from ._turns import Turns
+from ._waiting import is_blocking
 
 _LOOKUP_TIMEOUT = 1.0
+_ROUTES_MAX_AGE, _WRONG_ROUTES_MAX_AGE = 10.0, 0.5
 MAX_TIMEOUT = 3600.0
 """The longest timeout that nodes accept."""
 CLEANUP_TIMEOUT = 2.0
@@ -42,6 +47,10 @@ class Client:
         self._captures: dict[str, list[Capture]] = {}
         self.separators: dict[str, str | None] = {}
         self._rid_window = 60.0
+        self.routes: dict[tuple[str, str], Routes] = {}
+        """By plane and collection. `partitions` fetches them."""
+        self._routes_requested: dict[str, float] = {}
+        self._batcher: Batcher | None = None
 
     @property
     def retry_window(self) -> float:
@@ -49,7 +58,29 @@ class Client:
         return self._rid_window * 0.75
 
     def start(self, key: str, request: Request, timeout: float) -> Attempt:
+        if self._batcher is not None and not is_blocking():
+            self.batcher().flush()
         return Attempt(self.channel, key, request, timeout, self.root_chunks)
+
+    def batcher(self) -> Batcher:
+        """Returns the batcher of the running loop."""
+        self.channel.check_open()
+        batcher = self._batcher
+        if batcher is None or batcher.loop is not asyncio.get_running_loop():
+            if batcher is not None:
+                batcher.flights.retire()
+            batcher = self._batcher = Batcher(self.channel, self._update_routes)
+        return batcher
+
+    def _update_routes(self, collection: str, seem_right: bool) -> None:
+        async def update() -> None:
+            with contextlib.suppress(Error):
+                await self.refresh(collection)
+
+        age = time.monotonic() - max(self._fetched[collection], self._routes_requested.get(collection, 0))
+        if age >= (_ROUTES_MAX_AGE if seem_right else _WRONG_ROUTES_MAX_AGE) and not self.channel.is_closing:
+            self._routes_requested[collection] = time.monotonic()
+            self.channel.spawn("routes", update)
 
     async def partitions(self, collection: str, max_age: float = math.inf) -> int:
         """Returns the cached number of partitions, unless it is older than `max_age`."""
@@ -70,8 +101,7 @@ class Client:
 
     def partition_of(self, collection: str, object_id: str, partitions: int) -> int:
         """The metadata of the collection must have been fetched."""
-        separator = self.separators[collection]
-        return zlib.crc32((object_id.partition(separator)[0] if separator else object_id).encode()) % partitions
+        return partition_of(object_id, self.separators[collection], partitions)
 
     def partitions_of(self, collection: str, pattern: str, partitions: int) -> list[int]:
         """Returns the partitions that can have keys that match a pattern."""
@@ -99,6 +129,8 @@ class Client:
 
     def forget(self, collection: str) -> None:
         self._partitions.pop(collection, None)
+        for plane in "", "@cmd":
+            self.routes.pop((plane, collection), None)
 
     def _remember(self, collection: str, attempt: Attempt) -> int:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
@@ -106,6 +138,9 @@ class Client:
         self._captures[collection] = [Capture(capture) for capture in meta.get("capture", ())]
         self.separators[collection] = meta.get("partition_by")
         self._fetched[collection] = time.monotonic()
+        for plane in "", "@cmd":
+            key = "/".join(filter(None, (self.root, plane, collection)))
+            self.routes[plane, collection] = Routes(key, collection, meta, self._turns)
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 
@@ -117,6 +152,15 @@ class Client:
         if isinstance(target, str):
             target = self.partition_of(collection, target, await self.partitions(collection))
         return self.key(plane, collection, target, path)
+
+    def identified(self, parameters: Mapping[str, object], timeout: float) -> dict[str, object]:
+        """Adds a request id, and a timeout with which a busy node skips an attempt that nobody waits for."""
+        rid = parameters.get("rid")
+        return {
+            **parameters,
+            "rid": os.urandom(16).hex() if rid is None else _encode.rid(str(rid)),
+            "timeout": _encode.millis(max(min(self.attempt_timeout, timeout), 0.001)),
+        }
 
     async def command(
         self,
@@ -135,16 +179,7 @@ class Client:
         takes_turn = timeout is None
         timeout = self.timeout if timeout is None else timeout
         attempt = max(min(self.attempt_timeout, timeout), 0.001)
-        rid = uuid.uuid4().hex if request.rid is None else _encode.rid(request.rid)
-        # With `timeout`, a busy node skips an attempt that the client no longer waits for.
-        request = replace(
-            request,
-            parameters={
-                **request.parameters,
-                "rid": rid,
-                "timeout": _encode.millis(attempt),
-            },
-        )
+        request = replace(request, parameters=self.identified(request.parameters, timeout))
         reply = await self.ask(
             lambda: self.locate("@cmd", collection, target, path),
             request,
@@ -178,28 +213,46 @@ class Client:
             if request.rid is not None:
                 timeout = min(timeout, self.retry_window)
             retry = Retry(key, request.rid, timeout)
-            while True:
-                left = retry.deadline - time.monotonic()
-                attempt = await self.start(
-                    key, request, min(attempt_timeout or self.attempt_timeout, left)
-                ).wait()
-                if attempt.succeeded:
-                    return attempt
-                refusal = attempt.refusal
-                if refusal is None:
-                    retry.unanswered()
-                    refusal = await self._explain_silence(key, collection, retry.deadline)
-                elif isinstance(refusal, WrongPartition) and collection is not None:
-                    await self.refresh(collection)
-                    # For a key with an object, the metadata may only be older or newer than the reply.
-                    if names_object or await locate() != key:
-                        refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
-                        refusal.retry = True
-                await self.channel.sleep(retry.after(refusal))
-                key = await locate()
+            attempt = await self.start(key, request, min(attempt_timeout or self.attempt_timeout, timeout)).wait()
+            if attempt.succeeded:
+                return attempt
+            return await self.retry(
+                retry, attempt.refusal, locate, request, collection, attempt_timeout, names_object=names_object
+            )
 
         first_key, timeout = await locate(), self.timeout if timeout is None else timeout
         return await (self._turns.run(first_key, timeout, send) if takes_turn else send(timeout))
+
+    async def retry(
+        self,
+        retry: Retry,
+        refusal: Error | None,
+        locate: Callable[[], Awaitable[str]],
+        request: Request,
+        collection: str | None,
+        attempt_timeout: float | None = None,
+        *,
+        names_object: bool,
+    ) -> Attempt:
+        """Continues after a first attempt that got `refusal` or no reply. Retries are never batched."""
+        key = retry.key
+        while True:
+            if refusal is None:
+                retry.unanswered()
+                refusal = await self._explain_silence(key, collection, retry.deadline)
+            elif isinstance(refusal, WrongPartition) and collection is not None:
+                await self.refresh(collection)
+                # For a key with an object, the metadata may only be older or newer than the reply.
+                if names_object or await locate() != key:
+                    refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
+                    refusal.retry = True
+            await self.channel.sleep(retry.after(refusal))
+            key = await locate()
+            left = retry.deadline - time.monotonic()
+            attempt = await self.start(key, request, min(attempt_timeout or self.attempt_timeout, left)).wait()
+            if attempt.succeeded:
+                return attempt
+            refusal = attempt.refusal
 
     async def _explain_silence(
         self, key: str, collection: str | None, deadline: float

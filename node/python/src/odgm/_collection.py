@@ -8,10 +8,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
 
-import zenoh
-
-from . import _decode, _encode, _many, _transaction
+from . import _decode, _encode, _many, _single, _transaction
 from ._attempt import Request
+from ._batch_format import Body
 from ._cache import Cache, open_cache
 from ._capture import intersect
 from ._claim import Claim, Failure
@@ -29,6 +28,7 @@ from ._values import Duration, Event, Item, Json, Value, Written
 from ._watch import Leaders, OpeningWatch, open_watch
 
 _UPLOADED_AT_ONCE = 5000
+_READ, _LOCAL_READ = Body(Request()), Body(Request({"cons": "local"}))
 
 
 class WriteOptions(TypedDict, total=False):
@@ -46,6 +46,15 @@ class WriteOptions(TypedDict, total=False):
     """Raises `Compacted` if revisions have restarted since the read that returned this incarnation."""
     rid: str | None
     """The request id. By default a random one is used for all retries of the call."""
+
+
+def _check_options(options: WriteOptions) -> None:
+    if unknown := options.keys() - WriteOptions.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    for condition in "if_revision", "if_created":
+        # Ignoring `None` would turn a conditional write into an unconditional one.
+        if type(revision := options.get(condition, 0)) in (bool, type(None)):
+            raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")
 
 
 class Collection:
@@ -101,18 +110,12 @@ class Collection:
                     yield name, item
 
     async def _get(self, key: str, *, local: bool) -> Item | None:
-        client, (name, _) = self._client, _encode.split_key(key)
-        request = Request({"cons": "local" if local else None})
+        name, body = _encode.split_key(key)[0], _LOCAL_READ if local else _READ
         try:
-            reply = await client.ask(
-                lambda: client.locate("", self.name, name, key),
-                request,
-                self.name,
-                names_object=True,
-            )
+            partition, reply = await _single.send(self._client, "", self.name, name, key, body)
         except NotFound:
             return None
-        return _decode.item(reply.samples[0], client.root_chunks + 1)
+        return _decode.item_in(reply, key, partition, Item)
 
     async def put(
         self,
@@ -126,11 +129,7 @@ class Collection:
     ) -> Written:
         """Sets a value durably: bytes as they are, a string as text, and anything else as JSON."""
         parameters = {"op": "put", "ttl": _encode.ttl(ttl)}
-        return _decode.written(
-            await self._write(
-                key, options, parameters, *_encode.payload(value, encoding), attachment
-            )
-        )
+        return _decode.written_in(await self._write(key, options, parameters, *_encode.payload(value, encoding), attachment))
 
     async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Item]:
         """Reads many keys with few queries, and returns those that have a value. The reads are independent."""
@@ -180,18 +179,18 @@ class Collection:
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""
-        return _decode.written(await self._write(key, options, {"op": "delete"}))
+        return _decode.written_in(await self._write(key, options, {"op": "delete"}))
 
     async def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Adds to a 64-bit integer, and returns the new value. An absent value counts as 0."""
-        reply = await self._write(key, options, {"op": "increment", "by": str(by)})
-        return int(reply.payload.to_bytes())
+        _, _, value, _ = await self._write(key, options, {"op": "increment", "by": str(by)})
+        return int(value)
 
     async def touch(
         self, key: str, ttl: Duration | None, **options: Unpack[WriteOptions]
     ) -> Written:
         """Sets a new time to live, or removes it with `None`. Raises `NotFound` if the key has no value."""
-        return _decode.written(
+        return _decode.written_in(
             await self._write(
                 key, options, {"op": "touch", "ttl": _encode.ttl(ttl) or "none"}
             )
@@ -207,7 +206,7 @@ class Collection:
     ) -> Written:
         """Changes fields of a JSON value atomically (RFC 7396). `None` removes a field. An absent key is created."""
         parameters = {"op": "merge", "ttl": _encode.ttl(ttl)}
-        return _decode.written(
+        return _decode.written_in(
             await self._write(key, options, parameters, _encode.to_json(patch).encode())
         )
 
@@ -219,18 +218,15 @@ class Collection:
         payload: bytes | None = None,
         encoding: str | None = None,
         attachment: bytes | None = None,
-    ) -> zenoh.Sample:
-        if unknown := options.keys() - WriteOptions.__annotations__.keys():
-            raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-        for condition in "if_revision", "if_created":
-            # Ignoring `None` would turn a conditional write into an unconditional one.
-            if type(revision := options.get(condition, 0)) in (bool, type(None)):
-                raise TypeError(
-                    f"{condition} must be an int, not {revision}; 0 means that the object does not exist"
-                )
-        request = Request({**parameters, **options}, payload, encoding, attachment)
-        key = await self._written_key(key)
-        return await self._client.command(self.name, _encode.split_key(key)[0], key, request)
+    ) -> _decode.Reply:
+        if options:
+            _check_options(options)
+        client, key = self._client, await self._written_key(key)
+        name = _encode.split_key(key)[0]
+        request = Request(client.identified({**parameters, **options}, client.timeout), payload, encoding, attachment)
+        if (attachment is None or isinstance(attachment, bytes)) and (body := Body(request)).size <= _single.MAX_BYTES:
+            return (await _single.send(client, "@cmd", self.name, name, key, body))[1]
+        return _decode.reply(await client.command(self.name, name, key, request))
 
     async def _written_key(self, key: str) -> str:
         """Returns the stored key of an own name that `get` would read, and any other key as it is."""

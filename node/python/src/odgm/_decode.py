@@ -3,17 +3,27 @@
 import json
 import struct
 import uuid
+from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
-from typing import Any
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 import zenoh
 
 from ._values import Event, Item, Source, Written
 
+_Item = TypeVar("_Item", bound=Item)
+
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
-_LATEST = datetime.max.replace(tzinfo=timezone.utc) - _EPOCH
+_LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - _EPOCH) // timedelta(milliseconds=1)
+_MICROSECOND = timedelta(microseconds=1)
 _ATTACHMENT = struct.Struct("<xQQQQx16s")
 _CHANGE = struct.Struct("<QQQQQ?")
+INCARNATION = slice(_ATTACHMENT.size - 16, _ATTACHMENT.size)
+"""The place of the incarnation in the attachment of a reply."""
+
+Reply: TypeAlias = tuple[int | None, str, bytes, bytes]
+"""The NTP64 time, encoding, payload and attachment of a sample, which may have been part of a batch."""
 
 
 def error_body(error: zenoh.ReplyError) -> dict[str, Any] | None:
@@ -39,20 +49,60 @@ def answers(refusal: dict[str, Any], rid: str | None) -> bool:
     return given[12:13] != "5"  # The version digit of a UUID.
 
 
+def reply(sample: zenoh.Sample) -> Reply:
+    timestamp, attachment = sample.timestamp, sample.attachment
+    return (
+        # The text of a timestamp has the exact NTP64 value, so the time equals that of the same change in a pack.
+        None if timestamp is None else int(str(timestamp).partition("/")[0]),
+        str(sample.encoding),
+        sample.payload.to_bytes(),
+        b"" if attachment is None else attachment.to_bytes(),
+    )
+
+
 def written(sample: zenoh.Sample) -> Written:
-    return Written(**_numbers(sample)[0])
+    return written_in(reply(sample))
+
+
+def written_in(reply: Reply) -> Written:
+    _, _, _, attachment = reply
+    revision, created, version, expires, incarnation = _ATTACHMENT.unpack_from(attachment)
+    return Written(
+        revision=revision,
+        created_revision=created,
+        version=version,
+        expires=_expiry(expires),
+        incarnation=incarnation.hex(),
+    )
 
 
 def item(sample: zenoh.Sample, prefix_chunks: int) -> Item:
     """Decodes the reply to a read. `prefix_chunks` is the number of chunks before the partition."""
-    return Item(**_fields(sample, prefix_chunks))
+    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
+    return item_in(reply(sample), key, int(partition), Item)
 
 
 def event(sample: zenoh.Sample, prefix_chunks: int, source: Source) -> Event:
-    return Event(
-        **_fields(sample, prefix_chunks),
-        deleted=sample.kind == zenoh.SampleKind.DELETE,
-        source=source,
+    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
+    make = partial(Event, deleted=sample.kind == zenoh.SampleKind.DELETE, source=source)
+    return item_in(reply(sample), key, int(partition), make)
+
+
+def item_in(reply: Reply, key: str, partition: int, make: Callable[..., _Item]) -> _Item:
+    time, encoding, value, attachment = reply
+    revision, created, version, expires, incarnation = _ATTACHMENT.unpack_from(attachment)
+    return make(
+        key=key,
+        value=value,
+        encoding=encoding,
+        attachment=sequence(attachment, _ATTACHMENT.size)[0],
+        revision=revision,
+        created_revision=created,
+        version=version,
+        expires=_expiry(expires),
+        incarnation=incarnation.hex(),
+        partition=partition,
+        time=None if time is None else time_of(time),
     )
 
 
@@ -92,47 +142,12 @@ def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
     return events
 
 
-def _fields(sample: zenoh.Sample, prefix_chunks: int) -> dict[str, Any]:
-    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
-    fields, attachment = _numbers(sample)
-    timestamp = sample.timestamp
-    return fields | {
-        "key": key,
-        "value": sample.payload.to_bytes(),
-        "encoding": str(sample.encoding),
-        "attachment": attachment,
-        "partition": int(partition),
-        # The text of a timestamp has the exact NTP64 value, so the time equals that of the same change in a pack.
-        "time": None
-        if timestamp is None
-        else time_of(int(str(timestamp).partition("/")[0])),
-    }
-
-
-def _numbers(sample: zenoh.Sample) -> tuple[dict[str, Any], bytes]:
-    return numbers(b"" if sample.attachment is None else sample.attachment.to_bytes())
-
-
-def numbers(data: bytes) -> tuple[dict[str, Any], bytes]:
-    """Decodes the attachment of a reply into the fields of `Written` and the writer's attachment."""
-    revision, created, version, expires, incarnation = _ATTACHMENT.unpack_from(data)
-    fields = {
-        "revision": revision,
-        "created_revision": created,
-        "version": version,
-        "expires": _expiry(expires),
-        "incarnation": incarnation.hex(),
-    }
-    return fields, sequence(data, _ATTACHMENT.size)[0]
-
-
 def _expiry(unix_ms: int) -> datetime | None:
-    latest_ms = _LATEST // timedelta(milliseconds=1)
-    return _EPOCH + timedelta(milliseconds=min(unix_ms, latest_ms)) if unix_ms else None
+    return _EPOCH + timedelta(milliseconds=min(unix_ms, _LATEST_MS)) if unix_ms else None
 
 
 def time_of(ntp64: int) -> datetime:
-    return _EPOCH + timedelta(microseconds=(ntp64 * 1_000_000) >> 32)
+    return _EPOCH + _MICROSECOND * ((ntp64 * 1_000_000) >> 32)
 
 
 def length(data: bytes, at: int) -> tuple[int, int]:
@@ -146,5 +161,5 @@ def length(data: bytes, at: int) -> tuple[int, int]:
 
 
 def sequence(data: bytes, at: int) -> tuple[bytes, int]:
-    size, at = length(data, at)
+    size, at = (data[at], at + 1) if data[at] < 0x80 else length(data, at)
     return data[at : at + size], at + size

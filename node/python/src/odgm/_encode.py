@@ -14,6 +14,7 @@ from ._values import Duration, Value
 
 _COLLECTION = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _RESERVED = re.compile(r"^@|[/*$?#\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_PLAIN_NAME = re.compile(r"[A-Za-z0-9_.:-]{1,255}")
 _MAX_NAME_BYTES = 255
 _MAX_PATTERN_BYTES = 1024
 _MAX_ENCODING_BYTES = 255
@@ -42,6 +43,8 @@ def split_key(key: str) -> tuple[str, str | None]:
     """Checks a key, and returns its object id and entry name."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be a str, not {type(key).__name__}")
+    if _PLAIN_NAME.fullmatch(key):
+        return key, None
     first, *rest = key.split("/")
     if len(rest) > 1:
         raise InvalidKey(f"invalid key {key!r:.80}: must be OBJECT or OBJECT/ENTRY")
@@ -150,8 +153,9 @@ def payload(value: Value, encoding: str | None = None) -> tuple[bytes, str]:
 
 def parameters(given: Mapping[str, object]) -> str:
     """Joins parameters. `None` and `False` are omitted."""
-    return ";".join(
-        f"{key}={quote('1' if value is True else str(value), safe='')}"
-        for key, value in given.items()
-        if value is not None and value is not False
-    )
+    pairs = []
+    for key, value in given.items():
+        if value is not None and value is not False:
+            text = "1" if value is True else str(value)
+            pairs.append(f"{key}={text if text.isascii() and text.isalnum() else quote(text, safe='')}")
+    return ";".join(pairs)

@@ -23,17 +23,9 @@ async def get(
     found = {}
     requests = ((key, request) for key in keys)
     async for key, _, result in _batch.send(client, "", collection, requests):
-        if isinstance(result, _batch.Reply):
-            numbers, attachment = _decode.numbers(result.attachment)
-            found[key] = Item(
-                key=key,
-                value=result.payload,
-                encoding=result.encoding or "zenoh/bytes",
-                attachment=attachment,
-                partition=result.partition,
-                time=_decode.time_of(result.time),
-                **numbers,
-            )
+        if isinstance(result, tuple):
+            partition, reply = result
+            found[key] = _decode.item_in(reply, key, partition, Item)
         elif not isinstance(result, NotFound) and (item := await get_one(key)) is not None:
             found[key] = item
     return found
@@ -55,8 +47,8 @@ async def write(
 
     requests = (identified(*command) for command in commands)
     async for key, request, result in _batch.send(client, "@cmd", collection, requests):
-        if isinstance(result, _batch.Reply):
-            written[key] = Written(**_decode.numbers(result.attachment)[0])
+        if isinstance(result, tuple):
+            written[key] = _decode.written_in(result[1])
         else:
             written[key] = await _retry(client, collection, key, request, result, sent[key])
     return written

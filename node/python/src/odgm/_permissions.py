@@ -20,6 +20,8 @@ class Permissions:
     def __init__(self, channel: Channel, root: str) -> None:
         self._channel, self._root = channel, root
         self._is_fetched = False
+        self.is_unrestricted = False
+        """Whether `check` would allow anything without asking."""
         self._roles: _Roles | None = None
         """`None` if the node did not reply, usually because it has no access control."""
 
@@ -32,6 +34,7 @@ class Permissions:
         """Like `check`, but always asks the node, because the roles may have changed."""
         roles = self._roles = await self._fetch(min(timeout, _TIMEOUT))
         self._is_fetched = True
+        self.is_unrestricted = roles is None
         if not _allows(roles, action, key):
             verb = "query" if action == "query" else "subscribe to"
             reason = (

@@ -24,8 +24,9 @@ def _verdict(refusal: Error) -> str:
 class Retry:
     """The retries of one request. With a `rid`, the request changes something."""
 
-    def __init__(self, key: str, rid: str | None, timeout: float) -> None:
-        self._key, self._rid, self._started = key, rid, time.monotonic()
+    def __init__(self, key: str, rid: str | None, timeout: float, started: float | None = None) -> None:
+        self.key, self._rid = key, rid
+        self._started = time.monotonic() if started is None else started
         self.deadline = self._started + timeout
         self._pause, self._confirmations = _FIRST_PAUSE, 0
         self._is_unknown = False
@@ -59,7 +60,7 @@ class Retry:
         if last is not None and not self._is_unknown:
             return last
         silence = "no node replied; the nodes are unreachable, have another root, or do not serve the partition now"
-        message = f"no decisive reply to {self._key} after {time.monotonic() - self._started:.1f} s: {last or silence}"
+        message = f"no decisive reply to {self.key} after {time.monotonic() - self._started:.1f} s: {last or silence}"
         error = OutcomeUnknown(message)
         if isinstance(last, OutcomeUnknown):
             error = type(last)(message, last.details)

@@ -11,10 +11,13 @@ class Sender:
 
     def __init__(self) -> None:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self.unfinished: list[None] = []
+        """Has an element for each job. Unlike a counter, it changes atomically."""
         in_background("send", self._run)
 
     def submit(self, job: Callable[[], None]) -> None:
         """The job must not raise an exception. The garbage collector may call this."""
+        self.unfinished.append(None)
         self._jobs.put(job)
 
     def close(self) -> None:
@@ -24,4 +27,5 @@ class Sender:
     def _run(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
+            self.unfinished.pop()
             del job  # It may hold a large value.

@@ -5,9 +5,9 @@ Each partition has its own limit, so one that is unavailable delays no other. Th
 
 import math
 import time
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import TypeVar
 
 from ._errors import Refused
@@ -18,18 +18,45 @@ _T = TypeVar("_T")
 MAX_IN_FLIGHT = 64
 
 
-@dataclass(slots=True)
-class _Line:
-    active: set[Signal] = field(default_factory=set)
-    waiting: OrderedDict[Signal, None] = field(default_factory=OrderedDict)
-    served: float = -math.inf
-    """The time of the last decisive reply."""
+class Line:
+    """The requests to one plane of a partition. Whoever has entered must leave."""
 
-    def advance(self) -> None:
-        while self.waiting and len(self.active) < MAX_IN_FLIGHT:
-            turn, _ = self.waiting.popitem(last=False)
-            self.active.add(turn)
-            turn.set()
+    def __init__(self) -> None:
+        self.active = 0
+        self.served = -math.inf
+        """The time of the last decisive reply."""
+        self._waiting: OrderedDict[Signal, None] = OrderedDict()
+
+    def try_enter(self) -> bool:
+        if self.active == MAX_IN_FLIGHT:
+            return False
+        self.active += 1
+        return True
+
+    async def enter(self) -> float:
+        """Returns the part of the wait that counts towards a timeout: the time since another request was served."""
+        if self.try_enter():
+            return 0
+        turn, called = Signal(), time.monotonic()
+        self._waiting[turn] = None
+        try:
+            await turn.wait()
+        except BaseException:
+            self._waiting.pop(turn, None)
+            if turn.is_set():
+                self.leave()
+            raise
+        return time.monotonic() - max(called, self.served)
+
+    def refused(self, refusal: Refused) -> None:
+        if not refusal.retry:
+            self.served = time.monotonic()
+
+    def leave(self) -> None:
+        if self._waiting:
+            self._waiting.popitem(last=False)[0].set()
+        else:
+            self.active -= 1
 
 
 class Turns:
@@ -37,29 +64,24 @@ class Turns:
 
     def __init__(self, root: str) -> None:
         self._prefix = f"{root}/"
-        self._lines: dict[tuple[str, ...], _Line] = {}
+        self._lines: weakref.WeakValueDictionary[tuple[str, ...], Line] = weakref.WeakValueDictionary()
+
+    def line(self, key: str) -> Line:
+        path = key.removeprefix(self._prefix)
+        return self._lines.setdefault(tuple(path.split("/")[: 3 if path.startswith("@") else 2]), Line())
 
     async def run(self, key: str, timeout: float, request: Callable[[float], Call[_T]]) -> _T:
-        """Calls `request` with what is left of `timeout`. The wait counts only while no other request is served."""
+        """Calls `request` with what is left of `timeout`."""
         if is_blocking():
             return await request(timeout)
-        path = key.removeprefix(self._prefix)
-        name = tuple(path.split("/")[: 3 if path.startswith("@") else 2])
-        line, turn, called = self._lines.setdefault(name, _Line()), Signal(), time.monotonic()
+        line = self.line(key)
+        timeout -= await line.enter()
         try:
-            line.waiting[turn] = None
-            line.advance()
-            await turn.wait()
-            result = await request(max(called, line.served) + timeout - time.monotonic())
+            result = await request(timeout)
             line.served = time.monotonic()
             return result
         except Refused as refusal:
-            if not refusal.retry:
-                line.served = time.monotonic()
+            line.refused(refusal)
             raise
         finally:
-            line.waiting.pop(turn, None)
-            line.active.discard(turn)
-            line.advance()
-            if not line.active:
-                self._lines.pop(name, None)
+            line.leave()

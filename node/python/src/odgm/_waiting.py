@@ -33,14 +33,16 @@ def run(call: Call[_T]) -> _T:
     try:
         _thread.is_blocking = True
         # Such a loop would adopt the generators of a list, and close them when it ends.
-        sys.set_asyncgen_hooks(None, None)
+        if hooks != (None, None):
+            sys.set_asyncgen_hooks(None, None)
         call.send(None)
     except StopIteration as stop:
         result: _T = stop.value
         return result
     finally:
         _thread.is_blocking = was_blocking
-        sys.set_asyncgen_hooks(*hooks)
+        if hooks != (None, None):
+            sys.set_asyncgen_hooks(*hooks)
     raise AssertionError("a blocking call was suspended")
 
 

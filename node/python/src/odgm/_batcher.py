@@ -1,0 +1,195 @@
+"""Gathers the concurrent requests of tasks into batches, by the rule of the Rust client's `batcher.rs`.
+
+A request is sent at once, as an ordinary query, unless others are in flight. Further requests wait for those, but only
+briefly in case the link is long, and are then sent together. Tasks that get their replies together send their next
+requests together, so a batch that is due first lets the runnable tasks join.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from . import _batch_format, _decode
+from ._attempt import Outcome, decide, shows_service
+from ._channel import Channel, Query
+from ._errors import NotLeader, Refused
+from ._flights import Flight, Flights
+from ._routes import Route
+
+_MAX_DELAY = 0.01
+_LONE_REQUESTS = 2
+"""Number of requests that may be in flight without delaying the next batch."""
+_BATCH_REQUESTS, _BATCH_BYTES = 256, 256 << 10
+_SUSPENSION = 5.0
+"""How long requests are sent one by one after a batch was not served."""
+_MAX_LANES = 4096
+
+
+class Single(Flight):
+    """The first attempt of a request for one key. It is a flight of its own unless it joins a batch."""
+
+    __slots__ = "body", "lane", "outcome", "path", "route"
+
+    route: Route
+    path: str
+    body: _batch_format.Body
+    lane: "_Lane"
+    outcome: asyncio.Future[Outcome]
+
+    def query(self) -> Query | None:
+        return None if self.outcome.done() else self.body.query(self.key)
+
+    def land(self) -> bool:
+        outcome = decide(self.replies, self.body.rid)
+        if isinstance(outcome, tuple):
+            self.route.incarnation = outcome[3][_decode.INCARNATION]
+        if not self.outcome.done():
+            if self.error is None:
+                self.outcome.set_result(outcome)
+            else:
+                self.outcome.set_exception(self.error)
+        self.lane.landed(1)
+        return shows_service(outcome)
+
+
+class Batcher:
+    """The batches of one event loop. A request whose future is cancelled before its turn is not sent."""
+
+    def __init__(self, channel: Channel, update_routes: Callable[[str, bool], None]) -> None:
+        """`update_routes` is called after each batch, with its collection and whether it found all its partitions."""
+        self.loop = asyncio.get_running_loop()
+        self.flights = Flights(channel, self.loop)
+        self.update_routes = update_routes
+        self.gathering: dict[_Lane, asyncio.TimerHandle] = {}
+        self._lanes: dict[str, _Lane] = {}
+
+    def submit(
+        self, route: Route, selector: str, path: str, body: _batch_format.Body, deadline: float
+    ) -> asyncio.Future[Outcome]:
+        """Makes one attempt. `selector` is that of the batch that the request may join."""
+        single = Single(f"{route.key}/{path}", deadline)
+        single.route = route
+        single.path = path
+        single.body = body
+        single.lane = lane = self._lanes.get(selector) or self._add_lane(selector)
+        single.outcome = asyncio.Future(loop=self.loop)
+        if route.line.active == 1 and lane.in_flight < _LONE_REQUESTS and not lane.is_busy:
+            lane.send_alone(single)
+        else:
+            lane.gather(single)
+        return single.outcome
+
+    def flush(self) -> None:
+        """Sends all waiting requests, so that a later query does not overtake them."""
+        for lane in list(self.gathering):
+            lane.flush()
+
+    def _add_lane(self, selector: str) -> "_Lane":
+        self.flush()  # The partition may have had another lane.
+        if len(self._lanes) >= _MAX_LANES:
+            self._lanes.clear()
+        return self._lanes.setdefault(selector, _Lane(self, selector))
+
+
+@dataclass(eq=False, slots=True)
+class _Lane:
+    """The requests that may share a batch."""
+
+    batcher: Batcher
+    selector: str
+    in_flight: int = 0
+    is_busy: bool = False
+    """Whether the last batch had more than `_LONE_REQUESTS`."""
+    suspended_until: float = 0
+    _waiting: list[Single] = field(default_factory=list)
+    _bytes: int = 0
+    _is_due: bool = False
+
+    def send_alone(self, single: Single) -> None:
+        self.in_flight += 1
+        self.batcher.flights.start(single, single.body.size)
+
+    def gather(self, single: Single) -> None:
+        if not self._waiting:
+            if time.monotonic() < self.suspended_until:
+                self.send_alone(single)
+                return
+            self.batcher.gathering[self] = self.batcher.loop.call_later(_MAX_DELAY, self.flush)
+        self._waiting.append(single)
+        self._bytes += single.body.size
+        if len(self._waiting) >= _BATCH_REQUESTS or self._bytes >= _BATCH_BYTES:
+            self.flush()
+        elif not self._is_due:
+            self._check_due()
+
+    def landed(self, requests: int) -> None:
+        self.in_flight -= requests
+        if self._waiting and not self._is_due:
+            self._check_due()
+
+    def _check_due(self) -> None:
+        if self.in_flight <= min(len(self._waiting), _LONE_REQUESTS):
+            self._is_due = True
+            self._flush_when_complete(0)
+
+    def _flush_when_complete(self, seen: int) -> None:
+        if len(self._waiting) > seen:
+            self.batcher.loop.call_soon(self._flush_when_complete, len(self._waiting))
+        else:
+            self._is_due = False
+            self.flush()
+
+    def flush(self) -> None:
+        if not self._waiting:
+            return
+        self.batcher.gathering.pop(self).cancel()
+        singles, self._waiting = self._waiting, []
+        size, self._bytes = self._bytes, 0
+        self.is_busy = len(singles) > _LONE_REQUESTS
+        if len(singles) == 1:
+            self.send_alone(singles[0])
+        else:
+            self.in_flight += len(singles)
+            self.batcher.flights.start(_Batch(self, singles), size)
+
+
+class _Batch(Flight):
+    def __init__(self, lane: _Lane, singles: list[Single]) -> None:
+        super().__init__(singles[0].key, min([single.deadline for single in singles]))
+        self._lane, self._singles = lane, singles
+        self._count, self._route = len(singles), singles[0].route
+        self._id = os.urandom(16)
+
+    def query(self) -> Query | None:
+        singles = self._singles = [single for single in self._singles if not single.outcome.done()]
+        payload = _batch_format.join([single.body.encode(single.path) for single in singles])
+        return (self._lane.selector, payload, None, self._id) if singles else None
+
+    def land(self) -> bool:
+        lane, singles, outcome = self._lane, self._singles, decide(self.replies, None)
+        results = _batch_format.results(outcome, self._id, len(singles))
+        # An older node refuses batches, and a router drops them if its access rules cover only the keys of objects.
+        if results is None and singles:
+            lane.suspended_until = time.monotonic() + _SUSPENSION
+        has_not_run = isinstance(outcome, Refused) or self.error is not None
+        is_routed = results is not None and self._route.is_located
+        for single, result in zip(singles, results or [None] * len(singles)):
+            if single.outcome.done():
+                continue
+            if has_not_run or _is_misrouted(single, result):
+                is_routed = False
+                lane.send_alone(single)
+            else:
+                single.outcome.set_result(result)
+        lane.landed(self._count)
+        lane.batcher.update_routes(self._route.collection, is_routed)
+        return shows_service(outcome)
+
+
+def _is_misrouted(single: Single, result: Outcome) -> bool:
+    """A node also finds a key after a repartition, but a read would then report the former partition."""
+    if isinstance(result, tuple):
+        return single.body.rid is None and result[3][_decode.INCARNATION] != single.route.incarnation
+    return isinstance(result, NotLeader)
