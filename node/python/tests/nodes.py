@@ -154,6 +154,11 @@ class Node:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path) as response:
             return str(response.read().decode())
 
+    def count(self, metric: str, collection: str) -> int:
+        """Returns the sum of the counters of a collection."""
+        lines = (line for line in self.http("/metrics").splitlines() if line.startswith(metric + "{"))
+        return sum(int(line.split()[-1]) for line in lines if f'collection="{collection}"' in line)
+
     def is_ready(self) -> bool:
         assert self._process.poll() is None, (self.directory / "log").read_text()
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -16,6 +16,8 @@ from ._waiting import Signal
 
 _CHECK_INTERVAL = 1.0
 """Interval at which a cache confirms with each partition that it has missed nothing."""
+_IDLE_INTERVAL = 2.0
+"""The same for idle partitions. It must be well below `_MAX_STALENESS`."""
 _MAX_STALENESS = 3.0
 
 
@@ -99,7 +101,7 @@ _View = TypeVar("_View", bound=CacheView)
 
 async def open_cache(view: type[_View], client: Client, collection: str, pattern: str) -> _View:
     started = time.monotonic()
-    copy = Copy(Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL))
+    copy = Copy(Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL))
     async with copy.follower.opening():
         copy.follower.start()
         client.channel.spawn("cache", copy.follow)

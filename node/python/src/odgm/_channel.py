@@ -33,7 +33,7 @@ Query: TypeAlias = tuple[str, bytes | None, str | None, bytes | None]
 
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
-_QUEUE = FifoChannel(MAX_REPLIES)
+_QUEUE: object = FifoChannel(MAX_REPLIES)
 _UNCONSOLIDATED, _REMOTE = zenoh.ConsolidationMode.NONE, zenoh.Locality.REMOTE
 _UNBLOCKED_BYTES = 1024
 """A request of this size fits into an empty transmission queue, even with the small frames of a datagram link."""
@@ -64,6 +64,9 @@ class Channel:
         self._opening = threading.Lock()
         self._in_use: list[zenoh.Session] = []
         self.pending: set[Pending] = set()
+        self.watched: dict[object, list[str]] = {}
+        """The keys of each watch. One of all these is probed from time to time."""
+        self.probed = time.monotonic()
         self.after_move: set[Callable[[], None]] = set()
         self._senders: dict[bool, Sender] = {}
         """By whether their queries are urgent."""
@@ -127,8 +130,8 @@ class Channel:
                 self._lasting = self._open_lasting()
             return self._lasting or self.session
 
-    def monitor(self, key: str, seconds: float = math.inf) -> Pending:
-        """Registers a request or a watch, for which the channel moves if its node cannot serve `key`."""
+    def monitor(self, key: str, seconds: float) -> Pending:
+        """Registers a request, for which the channel moves if its node cannot serve `key`."""
         now = time.monotonic()
         pending = Pending(key, now + OVERDUE, now + seconds)
         if self.can_move:

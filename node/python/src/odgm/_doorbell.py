@@ -5,11 +5,11 @@ Python sets up and frees a frame stack whenever such a thread calls a Python fun
 """
 
 import asyncio
+import contextlib
 import io
 import os
 import weakref
 from collections.abc import Callable
-from functools import partial
 
 TOKEN_BYTES = 8
 
@@ -20,7 +20,7 @@ class Doorbell:
     def __init__(self, loop: asyncio.AbstractEventLoop, answer: Callable[[bytes], None]) -> None:
         self._loop, self._answer = loop, answer
         self._reader: int | None = None
-        self.ring: Callable[[bytes], object] = partial(loop.call_soon_threadsafe, answer)
+        self.ring: Callable[[bytes], object] = self._schedule
         """Never blocks. Any thread may call it, also after `close`."""
         if os.name == "posix":  # Other loops cannot wait for a pipe.
             self._reader, writer = pipe = os.pipe()
@@ -36,6 +36,10 @@ class Doorbell:
         if self._reader is not None:
             self._loop.remove_reader(self._reader)
         self._reader, self.ring = None, lambda _: None
+
+    def _schedule(self, token: bytes) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._answer, token)
 
     def _read(self, reader: int) -> None:
         tokens = os.read(reader, 32 * TOKEN_BYTES)

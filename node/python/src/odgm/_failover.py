@@ -18,7 +18,7 @@ def is_served(code: str | None) -> bool:
 
 @dataclass(eq=False, slots=True)
 class Pending:
-    """A request or a watch on `key`. It is checked at `due`, and then repeatedly until `until`."""
+    """A request on `key`. It is checked at `due`, and then repeatedly until `until`."""
 
     key: str
     due: float

@@ -21,13 +21,14 @@ from ._errors import (
     OutcomeUnknown,
 )
 from ._subscription import MAX_EVENT_BYTES, Subscription
+from ._survey import Survey
 from ._track import Mark, Phase, Place, Ready, Track
 from ._values import Event
 from ._waiting import yield_to_loop
 
 _MAX_REQUESTS = 8
-_MONITORED = 3
-"""Number of partitions for which the node is checked. Consecutive partitions usually have different serving nodes."""
+_TOKEN_POLL = 0.5
+"""Interval at which the subscription is inspected for interruptions. This sends nothing."""
 _RETRY_PAUSE = 0.2
 _BURST = 256
 """Number of events after which other tasks may run."""
@@ -49,14 +50,21 @@ class Follower:
         *,
         lists: bool,
         interval: float,
+        idle_interval: float,
     ) -> None:
-        """With `lists`, it starts with a list, and lists again if changes are lost. Call `opening` next."""
+        """With `lists`, it starts with a list, and lists again if changes are lost. Call `opening` next.
+
+        Each partition is checked at `interval` while it changes, and all others together at `idle_interval`.
+        """
         self._client, self._collection, self._pattern = (
             client,
             collection,
             _encode.pattern(pattern),
         )
         self._lists, self._interval = lists, interval
+        self._idle_interval = idle_interval
+        self._survey: Survey | None = None
+        self._survey_due = math.inf
         self.partitions = 0
         self._events_key = f"{client.root}/@ev/{collection}/*/{self._pattern}"
         self._ready: Ready = deque()
@@ -73,7 +81,7 @@ class Follower:
         self._explained = -math.inf
         self._missing = 0
         self._arrived: deque[zenoh.Sample] = deque()
-        self._subscription = Subscription(client.channel, self._events_key)
+        self._subscription = Subscription(client.channel, self._events_key, f"{client.root}/@live/shard/{collection}/*")
 
     @contextlib.asynccontextmanager
     async def opening(self) -> AsyncIterator[None]:
@@ -102,8 +110,9 @@ class Follower:
             partition: places[partition] if places else None for partition in partitions
         }
         self._synced, self._requests = dict.fromkeys(partitions), {}
+        self._survey = None
         self._subscription.monitor(
-            self._client.key("@ev", self._collection, partition, self._pattern) for partition in partitions[:_MONITORED]
+            [self._client.key("@ev", self._collection, partition, self._pattern) for partition in partitions]
         )
         capacity = MAX_EVENT_BYTES // len(partitions)
         self._tracks = {
@@ -190,7 +199,7 @@ class Follower:
                 self._has_progress = True
 
     async def _poll(self, deadline: float) -> None:
-        wake = min(self._send_due_requests(), deadline)
+        wake = min(self._check_idle_tracks(), self._send_due_requests(), deadline)
         # Otherwise, a caller that is always cancelled during the wait would never see a reply.
         if any(attempt.poll() for _, attempt in self._requests.values()):
             wake = -math.inf
@@ -217,15 +226,38 @@ class Follower:
                 and request[1].poll()
             ):
                 del self._requests[partition]
+                self._plan_survey(request[0])
                 await self._finish(self._tracks[partition], request[1])
+
+    def _check_idle_tracks(self) -> float:
+        """Sends or advances the survey, and returns when to poll again."""
+        now = time.monotonic()
+        if (survey := self._survey) is not None:
+            if not survey.poll():
+                return _next_poll(survey.sent, now)
+            self._survey = None
+            self._plan_survey(survey.sent)
+            return now
+        if now < self._survey_due:
+            return self._survey_due
+        if any(track.is_idle for track in self._tracks.values()):
+            self._subscription.postpone_probe()
+            self._survey = Survey(self._client, self._collection, self._pattern, self._tracks, self.partitions)
+        self._survey_due = math.inf
+        return now
+
+    def _plan_survey(self, asked: float) -> None:
+        """Is called with a reply. The next one should arrive within the idle interval, even on a slow link."""
+        round_trip = time.monotonic() - asked
+        self._survey_due = min(self._survey_due, asked + max(self._idle_interval - round_trip, self._interval))
 
     def _send_due_requests(self) -> float:
         """Sends the most overdue requests, and returns when to poll again."""
         now, tracks = time.monotonic(), self._tracks.values()
-        if self._is_check_wanted or self._subscription.has_moved:
-            self._is_check_wanted = self._subscription.has_moved = False
+        if self._subscription.was_interrupted() or self._is_check_wanted:
+            self._is_check_wanted = False
             for track in tracks:
-                track.due = min(track.due, now)
+                track.check(now)
         self._is_starting = self._is_starting and any(
             track.phase is Phase.LISTING for track in tracks
         )
@@ -235,17 +267,16 @@ class Follower:
             for track in idle
             if not (self._is_starting and track.phase is Phase.LISTED)
         ]
-        wake = now + self._interval
+        wake = now + _TOKEN_POLL
         for track in sorted(idle, key=Track.next_request)[
             : _MAX_REQUESTS - len(self._requests)
         ]:
             if track.next_request() > now:
-                wake = track.next_request()
+                wake = min(wake, track.next_request())
                 break
             self._requests[track.partition] = now, self._send(track, now)
         if self._requests:
-            age = now - max(sent for sent, _ in self._requests.values())
-            wake = min(wake, now + min(max(age / 4, _POLL[0]), _POLL[1]))
+            wake = min(wake, _next_poll(max(sent for sent, _ in self._requests.values()), now))
         return wake
 
     def _send(self, track: Track, now: float) -> Attempt:
@@ -340,3 +371,7 @@ class Follower:
         for key, version in known:
             owner = self._client.partition_of(self._collection, key.partition("/")[0], partitions)
             self._tracks[owner].inherit(key, version)
+
+
+def _next_poll(sent: float, now: float) -> float:
+    return now + min(max((now - sent) / 4, _POLL[0]), _POLL[1])

@@ -6,6 +6,7 @@ one endpoint, and a move replaces the session. A check is a generator, which adv
 
 import contextlib
 import math
+import random
 import time
 import weakref
 from collections.abc import Iterator
@@ -17,9 +18,11 @@ from ._background import in_background
 from ._channel import Channel
 from ._dial import Dial, Opener, first, is_connected
 from ._errors import Closed, Error
-from ._failover import CHECK_INTERVAL, CHECK_TIMEOUT, OVERDUE, PROBE_INTERVAL, Check, Failover
+from ._failover import CHECK_INTERVAL, CHECK_TIMEOUT, OVERDUE, PROBE_INTERVAL, Check, Failover, Pending
 
-_TICK = 0.025
+_TICK, _IDLE_TICK = 0.025, 0.15
+_WATCH_PROBE_INTERVAL = 3.0
+"""Interval of the one probe that all watches of a channel share."""
 _MAX_CHECKS = 64
 
 
@@ -41,6 +44,7 @@ class _Monitor:
         self._spares: list[Dial] = []
         """One more connection to each endpoint, including the current one."""
         self._spares_needed = -math.inf
+        self._random = random.Random()
 
     def open_lasting(self) -> zenoh.Session:
         current = self._failover.current
@@ -57,8 +61,9 @@ class _Monitor:
                         self._checks.clear()
                         self._end_spares()
                         channel.move_to(session)
+                is_idle = not (channel.pending or self._checks or self._spares)
                 del channel
-                time.sleep(_TICK)
+                time.sleep(_IDLE_TICK if is_idle else _TICK)
         except Closed:
             pass
         finally:
@@ -71,6 +76,9 @@ class _Monitor:
                 if self._spare(endpoint) is not None:
                     self._failover = Failover(endpoint)
                     return True
+        if now >= channel.probed + _WATCH_PROBE_INTERVAL and (watches := list(channel.watched.values())):
+            channel.probed = now
+            channel.pending.add(Pending(self._random.choice(self._random.choice(watches)), now, now))
         for pending in channel.pending.copy():
             if now >= pending.due:
                 subject = _probe.subject(self._root, pending.key)

@@ -36,7 +36,7 @@ async def send(
         if body.rid is not None:
             timeout = min(timeout, client.retry_window)
         started = time.monotonic()
-        limit = timeout if timeout < client.attempt_timeout else client.attempt_timeout
+        limit = min(timeout, client.attempt_timeout)
         if line is None:
             outcome = _attempt(client, f"{route.key}/{path}", body, limit)
         else:

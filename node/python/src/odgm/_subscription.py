@@ -2,15 +2,14 @@
 
 import contextlib
 import threading
+import time
 from collections import deque
-from collections.abc import Iterable
 from typing import Any
 
 import zenoh
 from zenoh.handlers import Callback, Handler, RingChannel
 
 from ._channel import Channel, check_not_forked, is_forked
-from ._failover import Pending
 from ._waiting import Signal, is_blocking
 
 MAX_EVENTS = 4096
@@ -23,19 +22,20 @@ EVENT_OVERHEAD_BYTES = 512
 class Subscription:
     """The samples of a key expression, in a bounded queue. Call `declare` first, and `close` even if that fails."""
 
-    def __init__(self, channel: Channel, key: str) -> None:
+    def __init__(self, channel: Channel, key: str, tokens: str) -> None:
+        """`tokens` matches the liveliness tokens of the publishers."""
         self._channel = channel
         self._samples: deque[tuple[zenoh.Sample, int]] = deque()
         self._bytes, self._queueing = 0, threading.Lock()
         self._woken = Signal()
         self._is_for_task = not is_blocking()
         self.closed = False
-        self.has_moved = False
-        """Set when events may have been lost because the channel has moved."""
+        self._has_moved = False
+        self._tokens = tokens
+        self._token_changes: Handler[zenoh.Sample] | None = None
         self._key, self._declaring = key, threading.Lock()
         self._session: zenoh.Session | None = None
         self._subscribers: list[zenoh.Subscriber[Any]] = []
-        self._monitored: list[Pending] = []
         channel.after_move.add(self.declare)
         channel.cleanups.add(self.close)
 
@@ -47,19 +47,22 @@ class Subscription:
     def _declare_on(self, session: zenoh.Session) -> None:
         if session is self._session:
             return
+        # Without the history, zenoh would not report the loss of a token that exists already.
+        tokens = session.liveliness().declare_subscriber(self._tokens, RingChannel(1), history=True)
+        self._token_changes = tokens.handler
         if self._is_for_task:
-            self._subscribers = [session.declare_subscriber(self._key, Callback(self._add, indirect=False))]
+            self._subscribers = [tokens, session.declare_subscriber(self._key, Callback(self._add, indirect=False))]
         else:
             subscriber = session.declare_subscriber(self._key, RingChannel(MAX_EVENTS))
-            handler, self._subscribers = subscriber.handler, [subscriber]
-            self._channel.spawn_thread("events", lambda: self._receive(session, subscriber, handler))
-        self.has_moved, self._session = self._session is not None, session
+            handler, self._subscribers = subscriber.handler, [tokens, subscriber]
+            self._channel.spawn_thread("events", lambda: self._receive(session, (tokens, subscriber), handler))
+        self._has_moved, self._session = self._session is not None, session
         self.wake()
         if self.closed:
             self.close()
 
-    def _receive(self, session: zenoh.Session, _subscriber: object, handler: "Handler[zenoh.Sample]") -> None:
-        """Keeps the subscriber until its session has closed, because undeclaring can block on a frozen node."""
+    def _receive(self, session: zenoh.Session, _subscribers: object, handler: "Handler[zenoh.Sample]") -> None:
+        """Keeps the subscribers until their session has closed, because undeclaring can block on a frozen node."""
         for sample in handler:
             self._add(sample)
         if session is self._channel.session:
@@ -75,10 +78,24 @@ class Subscription:
             self._bytes += size
         self._woken.set()
 
-    def monitor(self, keys: Iterable[str]) -> None:
-        """Keeps checking that the node reaches these keys, because missing events are not noticed otherwise."""
-        self._channel.pending.difference_update(self._monitored)
-        self._monitored = [self._channel.monitor(key) for key in keys]
+    def was_interrupted(self) -> bool:
+        """Returns whether the channel has moved, or a publisher was lost or found, since the last call."""
+        if self._has_moved:
+            self._has_moved = False
+            return True
+        with self._channel.call(), contextlib.suppress(zenoh.ZError):  # It has just been closed.
+            return self._token_changes is not None and self._token_changes.try_recv() is not None
+        return False
+
+    def monitor(self, keys: list[str]) -> None:
+        """Keeps checking that the node reaches these keys, because a frozen node looks like an idle one."""
+        self._channel.watched[self] = keys
+        if self.closed:
+            self._channel.watched.pop(self, None)
+
+    def postpone_probe(self) -> None:
+        """Notes that a monitored request is checking the node already."""
+        self._channel.probed = time.monotonic()
 
     async def take(self, timeout: float) -> list[zenoh.Sample]:
         """Returns the samples that have arrived. If there are none, waits for one, for `wake`, or for `timeout`."""
@@ -99,10 +116,11 @@ class Subscription:
             return
         self._channel.cleanups.discard(self.close)
         self._channel.after_move.discard(self.declare)
-        self.monitor(())
+        self._channel.watched.pop(self, None)
         self.wake()
         self._channel.submit(self._undeclare)
 
     def _undeclare(self) -> None:
-        with contextlib.suppress(IndexError, zenoh.ZError):  # It is closed already.
-            self._subscribers.pop().undeclare()  # type: ignore[no-untyped-call]
+        while self._subscribers:
+            with contextlib.suppress(IndexError, zenoh.ZError):  # It is closed already.
+                self._subscribers.pop().undeclare()  # type: ignore[no-untyped-call]

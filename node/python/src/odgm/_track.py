@@ -4,6 +4,7 @@ Sends nothing and reads no clock.
 """
 
 import bisect
+import math
 from collections import deque
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -20,6 +21,8 @@ _GAP_PAUSE = 0.05
 """Minimum time between the replays that gaps cause. A watch of some keys sees a gap before most events."""
 _LIST_PAUSE = 1.0
 """Delay before a list is repeated because the history has moved past it."""
+_IDLE_REPLIES = 2
+"""Number of replies without a change after which a track is idle. The first can precede a restored subscription."""
 
 
 class Place(NamedTuple):
@@ -82,6 +85,23 @@ class Track:
         self._asked_from = 0
         self._synced: float | None = None
         self.failing_since: float | None = None
+        self._unchanged = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the track needs no request of its own, but only `confirm` or `check` from time to time."""
+        return self._unchanged >= _IDLE_REPLIES
+
+    def check(self, at: float) -> None:
+        """Makes a request due, because events may have been lost."""
+        self.due, self._unchanged = min(self.due, at), 0
+
+    def confirm(self, place: Place, asked: float) -> None:
+        """Takes the position of the partition, from a query that was sent at `asked`."""
+        if place != (self._next, self._incarnation):
+            self.check(asked)
+        elif self.is_idle:
+            self._mark(max(asked, self._asked))
 
     def request(self, now: float, interval: float) -> dict[str, object]:
         """Returns the parameters of the request to send now. Unless something happens, the next is due later."""
@@ -98,6 +118,8 @@ class Track:
         }
 
     def next_request(self) -> float:
+        if self.is_idle:
+            return math.inf
         has_gap = self._pending and self.failing_since is None and self.phase is Phase.FOLLOWING
         return min(self.due, self._asked + _GAP_PAUSE) if has_gap else self.due
 
@@ -117,6 +139,7 @@ class Track:
 
     def receive(self, event: Event, now: float) -> None:
         """Takes a live event."""
+        self._unchanged = 0
         self._pending.append((now, event))
         self._pending_bytes += _weight(event)
         self._drain()
@@ -151,12 +174,15 @@ class Track:
         # The reply covers everything that was published before it was requested.
         while self._pending and self._pending[0][0] < self._asked:
             self._take_pending()
+        is_unchanged = self._asked_from in (0, self._next) and not self._pending
+        self._unchanged = self._unchanged + 1 if is_unchanged else 0
         self._mark(self._asked)
         return self._drain()
 
     def failed(self, retry_at: float) -> None:
         """Notes that the last request got no complete reply, perhaps because its page was too large."""
         self.due, self._limit = retry_at, max(1, self._limit // 4)
+        self._unchanged = 0
         if self.failing_since is None:
             self.failing_since = self._asked
 
@@ -189,6 +215,7 @@ class Track:
             None,
         )
         self._page_ends, self._page_revisions, self._last_live = [], [], None
+        self._unchanged = 0
         self._known = self._known or {}
         self._unconfirmed = set(self._known)
         self._pending, self._pending_bytes = deque(), 0

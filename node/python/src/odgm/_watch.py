@@ -19,7 +19,9 @@ from ._values import Duration, Event, Item
 from ._waiting import Signal
 
 _CHECK_INTERVAL = 2.0
-"""Interval at which a watch asks for missed events, because a lost connection is not reported."""
+"""Interval at which a watch asks a changing partition for missed events."""
+_IDLE_INTERVAL = 10.0
+"""The same for idle partitions. This finds an event that was dropped although no connection was lost."""
 _POSITION = re.compile(r"\d{1,4}(,\d{1,4}:\d{1,20}:[0-9a-f]{32})+")
 
 _log = logging.getLogger("odgm")
@@ -99,7 +101,7 @@ class OpeningWatch(Opening[Watch]):
 async def open_watch(client: Client, collection: str, pattern: str, *, initial: bool, after: str | None) -> Watch:
     partitions, places = (None, None) if after is None else _parse(after)
     lists = initial and after is None
-    follower = Follower(client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL)
+    follower = Follower(client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL)
     async with follower.opening():
         if partitions not in (None, follower.partitions):
             raise Compacted(f"collection {collection} has {follower.partitions} partitions, not {partitions}")
