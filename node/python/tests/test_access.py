@@ -105,6 +105,11 @@ def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(
             async with things.watch("arm-1") as watch, things.lock("arm-lock"):
                 await things.put("arm-1", "mine")
                 assert (await anext(watch)).text == "mine"
+            keys = [f"arm-{number}" for number in range(50, 70)]
+            *counts, refusal = await asyncio.gather(*map(things.increment, [*keys, "leg-1"]), return_exceptions=True)
+            assert counts == [1] * 20 and isinstance(refusal, aio.Forbidden)
+            assert all(await asyncio.gather(*map(things.get, keys)))
+            assert node.count("odgm_batches_total", "default") >= 2
             calls = things.put("leg-1", ""), things.watch(), things.lock("dock").acquire(), things.claim()
             assert {type(error) for error in await asyncio.gather(*calls, return_exceptions=True)} == {aio.Forbidden}
 

@@ -170,7 +170,8 @@ class Channel:
         while True:
             self._in_use.append(session := self.session)
             try:
-                self.check_open()
+                if self.is_closing or _forked.is_set():
+                    self.check_open()
                 return operation(session, *arguments)
             except zenoh.ZError as error:
                 if session is self.session:
@@ -236,7 +237,7 @@ class Channel:
             selector,
             handler,
             consolidation=_UNCONSOLIDATED,
-            timeout=max(timeout, 0.001),
+            timeout=timeout,
             payload=payload,
             encoding=encoding,
             attachment=attachment,
@@ -268,7 +269,7 @@ class Channel:
     ) -> Replies:
         def query(handler: Any, seconds: float) -> Any:
             priority = zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None
-            return self.send((selector, payload, encoding, attachment), seconds, handler, priority)
+            return self.send((selector, payload, encoding, attachment), max(seconds, 0.001), handler, priority)
 
         if is_blocking():
             return ThreadReplies(query(_QUEUE, timeout))

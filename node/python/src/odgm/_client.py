@@ -64,9 +64,9 @@ class Client:
 
     def batcher(self) -> Batcher:
         """Returns the batcher of the running loop."""
-        self.channel.check_open()
         batcher = self._batcher
         if batcher is None or batcher.loop is not asyncio.get_running_loop():
+            self.channel.check_open()
             if batcher is not None:
                 batcher.flights.retire()
             batcher = self._batcher = Batcher(self.channel, self._update_routes)

@@ -75,7 +75,7 @@ class Collection:
 
     async def get(self, key: str, *, local: bool = False) -> Item | None:
         """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
-        depth = key.count("/") if isinstance(key, str) else 0
+        depth = key.count("/") if isinstance(key, str) and "/" in key else 0
         if depth <= 1 and ((item := await self._get(key, local=local)) is not None or depth == 0):
             return item
         stored = await self._stored_key(key)
@@ -115,7 +115,7 @@ class Collection:
             partition, reply = await _single.send(self._client, "", self.name, name, key, body)
         except NotFound:
             return None
-        return _decode.item_in(reply, key, partition, Item)
+        return _decode.item_in(reply, key, partition)
 
     async def put(
         self,

@@ -3,16 +3,12 @@
 import json
 import struct
 import uuid
-from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
-from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import zenoh
 
 from ._values import Event, Item, Source, Written
-
-_Item = TypeVar("_Item", bound=Item)
 
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
 _LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - _EPOCH) // timedelta(milliseconds=1)
@@ -79,31 +75,34 @@ def written_in(reply: Reply) -> Written:
 def item(sample: zenoh.Sample, prefix_chunks: int) -> Item:
     """Decodes the reply to a read. `prefix_chunks` is the number of chunks before the partition."""
     *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
-    return item_in(reply(sample), key, int(partition), Item)
+    return item_in(reply(sample), key, int(partition))
 
 
 def event(sample: zenoh.Sample, prefix_chunks: int, source: Source) -> Event:
-    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
-    make = partial(Event, deleted=sample.kind == zenoh.SampleKind.DELETE, source=source)
-    return item_in(reply(sample), key, int(partition), make)
+    found = item(sample, prefix_chunks)
+    fields = {name: getattr(found, name) for name in Item.__slots__}
+    return Event(**fields, deleted=sample.kind == zenoh.SampleKind.DELETE, source=source)
 
 
-def item_in(reply: Reply, key: str, partition: int, make: Callable[..., _Item]) -> _Item:
-    time, encoding, value, attachment = reply
-    revision, created, version, expires, incarnation = _ATTACHMENT.unpack_from(attachment)
-    return make(
-        key=key,
-        value=value,
-        encoding=encoding,
-        attachment=sequence(attachment, _ATTACHMENT.size)[0],
-        revision=revision,
-        created_revision=created,
-        version=version,
-        expires=_expiry(expires),
-        incarnation=incarnation.hex(),
-        partition=partition,
-        time=None if time is None else time_of(time),
-    )
+class _Draft:
+    """A mutable `Item`. The constructor of a frozen class makes a call for each field, which is far slower."""
+
+    __slots__ = Item.__slots__
+
+
+def item_in(reply: Reply, key: str, partition: int) -> Item:
+    draft: Any = _Draft()
+    time, draft.encoding, draft.value, attachment = reply
+    draft.revision, draft.created_revision, draft.version, expires, incarnation = _ATTACHMENT.unpack_from(attachment)
+    draft.key = key
+    draft.partition = partition
+    draft.attachment = sequence(attachment, _ATTACHMENT.size)[0] if attachment[_ATTACHMENT.size] else b""
+    draft.expires = _expiry(expires) if expires else None
+    draft.incarnation = incarnation.hex()
+    draft.time = None if time is None else time_of(time)
+    draft.__class__ = Item
+    item: Item = draft
+    return item
 
 
 def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:

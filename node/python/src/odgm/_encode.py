@@ -14,7 +14,6 @@ from ._values import Duration, Value
 
 _COLLECTION = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _RESERVED = re.compile(r"^@|[/*$?#\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-_PLAIN_NAME = re.compile(r"[A-Za-z0-9_.:-]{1,255}")
 _MAX_NAME_BYTES = 255
 _MAX_PATTERN_BYTES = 1024
 _MAX_ENCODING_BYTES = 255
@@ -43,7 +42,7 @@ def split_key(key: str) -> tuple[str, str | None]:
     """Checks a key, and returns its object id and entry name."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be a str, not {type(key).__name__}")
-    if _PLAIN_NAME.fullmatch(key):
+    if key.isascii() and key.replace("-", "").isalnum() and len(key) <= _MAX_NAME_BYTES:
         return key, None
     first, *rest = key.split("/")
     if len(rest) > 1:

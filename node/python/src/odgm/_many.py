@@ -25,7 +25,7 @@ async def get(
     async for key, _, result in _batch.send(client, "", collection, requests):
         if isinstance(result, tuple):
             partition, reply = result
-            found[key] = _decode.item_in(reply, key, partition, Item)
+            found[key] = _decode.item_in(reply, key, partition)
         elif not isinstance(result, NotFound) and (item := await get_one(key)) is not None:
             found[key] = item
     return found

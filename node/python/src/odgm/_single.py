@@ -22,6 +22,8 @@ async def send(
     client: Client, plane: str, collection: str, object_id: str, path: str, body: Body
 ) -> tuple[int, _decode.Reply]:
     """Returns the partition that served the request, and its reply."""
+    if client.channel.is_closing:
+        client.channel.check_open()
     while (routes := client.routes.get((plane, collection))) is None:
         await client.partitions(collection, max_age=0)
     route, timeout = routes.to(object_id), client.timeout
