@@ -16,6 +16,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -26,10 +27,11 @@ import odgm
 import zenoh
 from nodes import Node, free_port, prepare_cluster, running
 
-KEYS, VALUE, PARTITIONS = [f"key-{number}" for number in range(320)], bytes(256), 4
+KEYS, VALUE, PARTITIONS = [f"key-{number}" for number in range(128)], bytes(256), 4
+PATHS = {key: f"odgm/bench/{zlib.crc32(key.encode()) % PARTITIONS}/{key}" for key in KEYS}
 IDLE_SECONDS = 30
 CASES = [
-    ("get", 1, ["zenoh", "odgm", "odgm.aio", "nats-py"]),
+    ("get", 1, ["zenoh", "odgm", "zenoh, asyncio", "odgm.aio", "nats-py"]),
     ("put", 1, ["nats-py", "odgm", "odgm.aio"]),
     ("get", 32, ["nats-py", "odgm.aio"]),
     ("put", 32, ["nats-py", "odgm.aio"]),
@@ -37,17 +39,26 @@ CASES = [
 """The operation, the number of tasks, and the clients, of which the first is the baseline."""
 
 
+def open_session(endpoints: str) -> zenoh.Session:
+    config = {"mode": "client", "connect": {"endpoints": endpoints.split(",")}}
+    return zenoh.open(zenoh.Config.from_json5(json.dumps(config | {"scouting": {"multicast": {"enabled": False}}})))
+
+
+async def bare_get(session: zenoh.Session, key: str) -> bytes:
+    loop, reply = asyncio.get_running_loop(), asyncio.Future[zenoh.Reply]()
+    session.get(PATHS[key], zenoh.handlers.Callback(partial(loop.call_soon_threadsafe, reply.set_result), indirect=False))
+    return (await reply).result.payload.to_bytes()
+
+
 def serve(client: str, address: str, pipe: Connection) -> None:
     """Runs each case that arrives, and replies with the microseconds per operation of all threads."""
-    if client in ("odgm.aio", "nats-py"):
+    if client in ("zenoh, asyncio", "odgm.aio", "nats-py"):
         asyncio.run(serve_tasks(client, address, pipe))
         return
     calls: dict[str, Callable[[str], object]]
     if client == "zenoh":
-        config = {"mode": "client", "connect": {"endpoints": address.split(",")}}
-        session = zenoh.open(zenoh.Config.from_json5(json.dumps(config | {"scouting": {"multicast": {"enabled": False}}})))
-        paths = {key: f"odgm/bench/{zlib.crc32(key.encode()) % PARTITIONS}/{key}" for key in KEYS}
-        calls = {"get": lambda key: [reply.result.payload.to_bytes() for reply in session.get(paths[key])]}
+        session = open_session(address)
+        calls = {"get": lambda key: [reply.result.payload.to_bytes() for reply in session.get(PATHS[key])]}
         assert calls["get"](KEYS[0]) == [VALUE]
     else:
         things = odgm.connect(address).collection("bench")
@@ -68,13 +79,15 @@ async def serve_tasks(client: str, address: str, pipe: Connection) -> None:
     if client == "nats-py":
         bucket = await (await nats.connect(address)).jetstream().create_key_value(bucket="bench")
         calls = {"get": bucket.get, "put": lambda key: bucket.put(key, VALUE)}
+        await work(calls["put"], KEYS)
+    elif client == "zenoh, asyncio":
+        calls = {"get": partial(bare_get, open_session(address))}
     else:
         things = (await odgm.aio.connect(address)).collection("bench")
         calls = {"get": things.get, "put": lambda key: things.put(key, VALUE)}
-    await work(calls["put"], KEYS)
     while case := pipe.recv():
         operation, tasks = case
-        keys = KEYS * min(tasks, 4)
+        keys = KEYS * min(tasks, 8)
         started = time.process_time()
         await asyncio.gather(*(work(calls[operation], keys[task::tasks]) for task in range(tasks)))
         pipe.send((time.process_time() - started) * 1e6 / len(keys))
@@ -93,6 +106,7 @@ def compare(stack: contextlib.ExitStack, directory: str, endpoints: str, rounds:
         process = context.Process(target=serve, args=(client, address, theirs))
         process.start()
         theirs.close()
+        stack.callback(pipes[client].close)
         stack.callback(process.kill)
     print("| Operation | Tasks | Client | µs | Ratio |\n|---|---|---|---|---|")
     for operation, tasks, clients in CASES:

@@ -49,13 +49,14 @@ async def test_each_call_of_a_batch_gets_its_own_result(node: Node, things: odgm
 
 
 async def test_writes_keep_their_order_and_a_cancelled_one_is_not_sent(node: Node, things: odgm.Collection) -> None:
-    sizes = [number + (100_000 if number % 30 == 20 else 0) for number in range(100)]
+    key = next(key for key in KEYS if things.partition(key))  # Its batches pass through another partition.
+    sizes = [number + (20_000 if number % 30 == 20 else 0) for number in range(100)]
     async with aio.connect(node.endpoint, timeout=DEADLINE, attempt_timeout=DEADLINE) as grid:
         mine = await opened(grid, things.name)
-        tasks = await start(*(mine.put("a", bytes(size)) for size in sizes))
-        tasks[51].cancel()  # It has opened a batch.
+        tasks = await start(*(mine.put(key, bytes(size)) for size in sizes))
+        tasks[1].cancel()  # It has opened a batch.
         await asyncio.wait(tasks)
-    assert [len(event.value) for event in things.history("a")] == [size for size in sizes if size != 51]
+    assert [len(event.value) for event in things.history(key)] == [size for size in sizes if size != 1]
 
 
 async def test_values_that_exceed_one_reply_all_arrive(node: Node, things: odgm.Collection) -> None:

@@ -16,7 +16,7 @@ Outcome: TypeAlias = _decode.Reply | Error | None
 """A sample, a refusal, or no decisive reply."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Request:
     """A request without its key. With the parameter `end`, it asks for a page; with `rid`, it changes something."""
 

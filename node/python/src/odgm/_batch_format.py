@@ -31,7 +31,8 @@ class Body:
         return selector, request.payload, request.encoding, request.attachment
 
     def encode(self, path: str) -> bytes:
-        request, encoded = self.request, list[bytes]()
+        request = self.request
+        encoded: list[bytes] = []
         encoding = b"" if request.encoding is None or request.encoding == "zenoh/bytes" else request.encoding.encode()
         for part in path.encode(), self._parameters.encode(), encoding, request.payload or b"", request.attachment or b"":
             size = len(part)

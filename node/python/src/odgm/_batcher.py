@@ -62,7 +62,6 @@ class Batcher:
         self.loop = asyncio.get_running_loop()
         self.flights = Flights(channel, self.loop)
         self.update_routes = update_routes
-        self.gathering: dict[_Lane, asyncio.TimerHandle] = {}
         self._lanes: dict[str, _Lane] = {}
 
     def submit(
@@ -75,19 +74,14 @@ class Batcher:
         single.body = body
         single.lane = lane = self._lanes.get(selector) or self._add_lane(selector)
         single.outcome = asyncio.Future(loop=self.loop)
-        if route.line.active == 1 and lane.in_flight < _LONE_REQUESTS and not lane.is_busy:
+        is_alone = route.line.active == 1 and lane.in_flight < _LONE_REQUESTS and not lane.is_busy
+        if is_alone or not route.line.batchable:
             lane.send_alone(single)
         else:
             lane.gather(single)
         return single.outcome
 
-    def flush(self) -> None:
-        """Sends all waiting requests, so that a later query does not overtake them."""
-        for lane in list(self.gathering):
-            lane.flush()
-
     def _add_lane(self, selector: str) -> "_Lane":
-        self.flush()  # The partition may have had another lane.
         if len(self._lanes) >= _MAX_LANES:
             self._lanes.clear()
         return self._lanes.setdefault(selector, _Lane(self, selector))
@@ -106,6 +100,7 @@ class _Lane:
     _waiting: list[Single] = field(default_factory=list)
     _bytes: int = 0
     _is_due: bool = False
+    _timer: asyncio.TimerHandle | None = None
 
     def send_alone(self, single: Single) -> None:
         self.in_flight += 1
@@ -116,11 +111,11 @@ class _Lane:
             if time.monotonic() < self.suspended_until:
                 self.send_alone(single)
                 return
-            self.batcher.gathering[self] = self.batcher.loop.call_later(_MAX_DELAY, self.flush)
+            self._timer = self.batcher.loop.call_later(_MAX_DELAY, self._flush)
         self._waiting.append(single)
         self._bytes += single.body.size
         if len(self._waiting) >= _BATCH_REQUESTS or self._bytes >= _BATCH_BYTES:
-            self.flush()
+            self._flush()
         elif not self._is_due:
             self._check_due()
 
@@ -139,16 +134,17 @@ class _Lane:
             self.batcher.loop.call_soon(self._flush_when_complete, len(self._waiting))
         else:
             self._is_due = False
-            self.flush()
+            self._flush()
 
-    def flush(self) -> None:
-        if not self._waiting:
+    def _flush(self) -> None:
+        if self._timer is None:
             return
-        self.batcher.gathering.pop(self).cancel()
+        self._timer.cancel()
+        self._timer = None
         singles, self._waiting = self._waiting, []
         size, self._bytes = self._bytes, 0
         self.is_busy = len(singles) > _LONE_REQUESTS
-        if len(singles) == 1:
+        if len(singles) == 1 and not self.in_flight:  # Otherwise, it could overtake a batch.
             self.send_alone(singles[0])
         else:
             self.in_flight += len(singles)

@@ -21,7 +21,6 @@ from ._permissions import Permissions
 from ._retry import Retry
 from ._routes import Routes, partition_of
 from ._turns import Turns
-from ._waiting import is_blocking
 
 _LOOKUP_TIMEOUT = 1.0
 _ROUTES_MAX_AGE, _WRONG_ROUTES_MAX_AGE = 10.0, 0.5
@@ -58,8 +57,6 @@ class Client:
         return self._rid_window * 0.75
 
     def start(self, key: str, request: Request, timeout: float) -> Attempt:
-        if self._batcher is not None and not is_blocking():
-            self.batcher().flush()
         return Attempt(self.channel, key, request, timeout, self.root_chunks)
 
     def batcher(self) -> Batcher:

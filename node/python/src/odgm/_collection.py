@@ -221,7 +221,9 @@ class Collection:
     ) -> _decode.Reply:
         if options:
             _check_options(options)
-        client, key = self._client, await self._written_key(key)
+        if isinstance(key, str) and "/" in key:
+            key = await self._written_key(key)
+        client = self._client
         name = _encode.split_key(key)[0]
         request = Request(client.identified({**parameters, **options}, client.timeout), payload, encoding, attachment)
         if (attachment is None or isinstance(attachment, bytes)) and (body := Body(request)).size <= _single.MAX_BYTES:
@@ -230,7 +232,7 @@ class Collection:
 
     async def _written_key(self, key: str) -> str:
         """Returns the stored key of an own name that `get` would read, and any other key as it is."""
-        if not isinstance(key, str) or "/" not in key or not await self._client.captures(self.name, math.inf):
+        if not await self._client.captures(self.name, math.inf):
             return key
         if (stored := await self._stored_key(key) or key) == key or key.count("/") > 1:
             return stored

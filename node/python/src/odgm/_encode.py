@@ -42,8 +42,8 @@ def split_key(key: str) -> tuple[str, str | None]:
     """Checks a key, and returns its object id and entry name."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be a str, not {type(key).__name__}")
-    if key.isascii() and key.replace("-", "").isalnum() and len(key) <= _MAX_NAME_BYTES:
-        return key, None
+    if "/" not in key:
+        return name(key), None
     first, *rest = key.split("/")
     if len(rest) > 1:
         raise InvalidKey(f"invalid key {key!r:.80}: must be OBJECT or OBJECT/ENTRY")
@@ -143,7 +143,7 @@ def payload(value: Value, encoding: str | None = None) -> tuple[bytes, str]:
     """Returns the bytes of a value, and the given encoding or else that of its type."""
     if encoding is not None and len(encoding.encode()) > _MAX_ENCODING_BYTES:
         raise InvalidParameter(f"encoding must be at most {_MAX_ENCODING_BYTES} bytes")
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value), encoding or "zenoh/bytes"
     if isinstance(value, str):
         return value.encode(), encoding or "text/plain"

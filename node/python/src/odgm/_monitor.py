@@ -61,13 +61,18 @@ class _Monitor:
                         self._checks.clear()
                         self._end_spares()
                         channel.move_to(session)
-                is_idle = not (channel.pending or self._checks or self._spares)
+                pause = self._pause(channel)
                 del channel
-                time.sleep(_IDLE_TICK if is_idle else _TICK)
+                time.sleep(pause)
         except Closed:
             pass
         finally:
             self._end_spares()
+
+    def _pause(self, channel: Channel) -> float:
+        soon = time.monotonic() + _IDLE_TICK
+        is_due = any(min(pending.due, pending.until) < soon for pending in channel.pending.copy())
+        return _TICK if is_due or self._checks or self._spares else _IDLE_TICK
 
     def _must_move(self, channel: Channel) -> bool:
         now, current = time.monotonic(), channel.session

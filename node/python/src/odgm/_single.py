@@ -42,13 +42,19 @@ async def send(
         if line is None:
             outcome = _attempt(client, f"{route.key}/{path}", body, limit)
         else:
-            outcome = await client.batcher().submit(route, selector, path, body, started + limit)
+            is_batchable = line.batchable > 0 or not line.unbatchable
+            line.batchable += is_batchable
+            try:
+                outcome = await client.batcher().submit(route, selector, path, body, started + limit)
+            finally:
+                line.batchable -= is_batchable
         if isinstance(outcome, tuple):
             result = route.partition, outcome
         elif isinstance(outcome, NotFound):
             raise outcome
         else:
             client.channel.check_open()
+            route.line.advance()
             attempt = await client.retry(
                 Retry(f"{route.key}/{path}", body.rid, timeout, started),
                 outcome,
