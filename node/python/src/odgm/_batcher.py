@@ -1,4 +1,4 @@
-"""Gathers the concurrent requests of tasks into batches, by the rule of the Rust client's `batcher.rs`.
+"""Gathers the concurrent requests of tasks into batches, much like the Rust client's `batcher.rs`.
 
 A request is sent at once, as an ordinary query, unless others are in flight. Further requests wait for those, but only
 briefly in case the link is long, and are then sent together. Tasks that get their replies together send their next
@@ -30,9 +30,10 @@ _MAX_LANES = 4096
 class Single(Flight):
     """The first attempt of a request for one key. It is a flight of its own unless it joins a batch."""
 
-    __slots__ = "body", "lane", "outcome", "path", "route"
+    __slots__ = "body", "lane", "outcome", "path", "route", "selector"
 
     route: Route
+    selector: str
     path: str
     body: _batch_format.Body
     lane: "_Lane"
@@ -70,9 +71,10 @@ class Batcher:
         """Makes one attempt. `selector` is that of the batch that the request may join."""
         single = Single(f"{route.key}/{path}", deadline)
         single.route = route
+        single.selector = selector
         single.path = path
         single.body = body
-        single.lane = lane = self._lanes.get(selector) or self._add_lane(selector)
+        single.lane = lane = self._lanes.get(route.plane_key) or self._add_lane(route.plane_key)
         single.outcome = asyncio.Future(loop=self.loop)
         is_alone = route.line.active == 1 and lane.in_flight < _LONE_REQUESTS and not lane.is_busy
         if is_alone or not route.line.batchable:
@@ -81,18 +83,17 @@ class Batcher:
             lane.gather(single)
         return single.outcome
 
-    def _add_lane(self, selector: str) -> "_Lane":
+    def _add_lane(self, key: str) -> "_Lane":
         if len(self._lanes) >= _MAX_LANES:
             self._lanes.clear()
-        return self._lanes.setdefault(selector, _Lane(self, selector))
+        return self._lanes.setdefault(key, _Lane(self))
 
 
 @dataclass(eq=False, slots=True)
 class _Lane:
-    """The requests that may share a batch."""
+    """The reads or the writes of a collection. Its batches leave together, or the fastest node would get tiny ones."""
 
     batcher: Batcher
-    selector: str
     in_flight: int = 0
     is_busy: bool = False
     """Whether the last batch had more than `_LONE_REQUESTS`."""
@@ -148,7 +149,11 @@ class _Lane:
             self.send_alone(singles[0])
         else:
             self.in_flight += len(singles)
-            self.batcher.flights.start(_Batch(self, singles), size)
+            batches: dict[str, list[Single]] = {}
+            for single in singles:
+                batches.setdefault(single.selector, []).append(single)
+            for batch in batches.values():
+                self.batcher.flights.start(_Batch(self, batch), size)
 
 
 class _Batch(Flight):
@@ -161,7 +166,7 @@ class _Batch(Flight):
     def query(self) -> Query | None:
         singles = self._singles = [single for single in self._singles if not single.outcome.done()]
         payload = _batch_format.join([single.body.encode(single.path) for single in singles])
-        return (self._lane.selector, payload, None, self._id) if singles else None
+        return (singles[0].selector, payload, None, self._id) if singles else None
 
     def land(self) -> bool:
         lane, singles, outcome = self._lane, self._singles, decide(self.replies, None)

@@ -17,6 +17,8 @@ class Route:
 
     collection: str
     partition: int
+    plane_key: str
+    """The key without the partition."""
     key: str
     line: Line
     batch_selector: str
@@ -47,7 +49,8 @@ class Routes:
             first = min(other for other in serving if serving[other] == node)
             selector = f"{self._key}/{first}?op=batch;scope=node"
         incarnation = bytes.fromhex(self._meta.get("incarnation") or "")
-        return Route(self._collection, partition, key, self._turns.line(key), selector, node is not None, incarnation)
+        line = self._turns.line(key)
+        return Route(self._collection, partition, self._key, key, line, selector, node is not None, incarnation)
 
 
 def partition_of(object_id: str, separator: str | None, partitions: int) -> int:
