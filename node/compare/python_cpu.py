@@ -46,7 +46,9 @@ def open_session(endpoints: str) -> zenoh.Session:
 
 async def bare_get(session: zenoh.Session, key: str) -> bytes:
     loop, reply = asyncio.get_running_loop(), asyncio.Future[zenoh.Reply]()
-    session.get(PATHS[key], zenoh.handlers.Callback(partial(loop.call_soon_threadsafe, reply.set_result), indirect=False))
+    callback: zenoh.handlers.Callback[zenoh.Reply]
+    callback = zenoh.handlers.Callback(lambda got: loop.call_soon_threadsafe(reply.set_result, got), indirect=False)
+    session.get(PATHS[key], callback)
     return (await reply).result.payload.to_bytes()
 
 

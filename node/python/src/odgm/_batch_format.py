@@ -23,7 +23,8 @@ class Body:
         self.request = request
         self.rid = request.rid
         self._parameters = _encode.parameters(request.parameters)
-        self.size = _MAX_KEY_BYTES + len(self._parameters) + len(request.payload or b"") + len(request.attachment or b"")
+        contents = len(request.payload or b"") + len(request.attachment or b"")
+        self.size = _MAX_KEY_BYTES + len(self._parameters) + contents
 
     def query(self, key: str) -> Query:
         request = self.request
@@ -34,7 +35,8 @@ class Body:
         request = self.request
         encoded: list[bytes] = []
         encoding = b"" if request.encoding is None or request.encoding == "zenoh/bytes" else request.encoding.encode()
-        for part in path.encode(), self._parameters.encode(), encoding, request.payload or b"", request.attachment or b"":
+        parts = path.encode(), self._parameters.encode(), encoding, request.payload or b"", request.attachment or b""
+        for part in parts:
             size = len(part)
             encoded += _SHORT_LENGTHS[size] if size < 0x80 else _length(size), part
         return b"".join(encoded)

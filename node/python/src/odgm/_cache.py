@@ -101,7 +101,8 @@ _View = TypeVar("_View", bound=CacheView)
 
 async def open_cache(view: type[_View], client: Client, collection: str, pattern: str) -> _View:
     started = time.monotonic()
-    copy = Copy(Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL))
+    follower = Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL)
+    copy = Copy(follower)
     async with copy.follower.opening():
         copy.follower.start()
         client.channel.spawn("cache", copy.follow)

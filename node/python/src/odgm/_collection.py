@@ -129,7 +129,8 @@ class Collection:
     ) -> Written:
         """Sets a value durably: bytes as they are, a string as text, and anything else as JSON."""
         parameters = {"op": "put", "ttl": _encode.ttl(ttl)}
-        return _decode.written_in(await self._write(key, options, parameters, *_encode.payload(value, encoding), attachment))
+        reply = await self._write(key, options, parameters, *_encode.payload(value, encoding), attachment)
+        return _decode.written_in(reply)
 
     async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Item]:
         """Reads many keys with few queries, and returns those that have a value. The reads are independent."""

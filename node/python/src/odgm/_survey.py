@@ -11,7 +11,9 @@ from ._track import Place, Track
 class Survey:
     """Asks for the current revisions. A track that is not confirmed sends its own replay, which finds the cause."""
 
-    def __init__(self, client: Client, collection: str, pattern: str, tracks: Mapping[int, Track], partitions: int) -> None:
+    def __init__(
+        self, client: Client, collection: str, pattern: str, tracks: Mapping[int, Track], partitions: int
+    ) -> None:
         self.sent = time.monotonic()
         self._channel, self._partitions = client.channel, partitions
         self._unconfirmed = {number: track for number, track in tracks.items() if track.is_idle}

@@ -101,7 +101,9 @@ class OpeningWatch(Opening[Watch]):
 async def open_watch(client: Client, collection: str, pattern: str, *, initial: bool, after: str | None) -> Watch:
     partitions, places = (None, None) if after is None else _parse(after)
     lists = initial and after is None
-    follower = Follower(client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL)
+    follower = Follower(
+        client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL
+    )
     async with follower.opening():
         if partitions not in (None, follower.partitions):
             raise Compacted(f"collection {collection} has {follower.partitions} partitions, not {partitions}")
