@@ -12,8 +12,6 @@ from ._waiting import Call, Signal, is_blocking
 
 _T = TypeVar("_T")
 
-_JOIN_INTERVAL = 0.005
-
 _threads: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 _tasks: set[asyncio.Task[Any]] = set()
 """An event loop refers to its tasks only weakly."""
@@ -66,33 +64,23 @@ def retain(task: asyncio.Task[_T]) -> asyncio.Task[_T]:
     return task
 
 
-async def join_tasks(tasks: set[asyncio.Task[Any]], timeout: float) -> None:
-    """Waits until the set is empty. A blocking caller waits only while the loop of a task is running."""
-    deadline = time.monotonic() + timeout
-    while any(task.get_loop().is_running() for task in tasks.copy()) and time.monotonic() < deadline:
-        await Signal().wait(_JOIN_INTERVAL)
-
-
 class _Cleanup(asyncio.Task[_T]):
     def cancel(self, msg: object = None) -> bool:
         """Refuses, so that `asyncio.run` waits for this task when it cancels all others."""
         return False
 
 
-async def shielded(call: Call[_T], running: set[asyncio.Task[Any]] | None = None) -> _T:
-    """Completes a call, which must have a timeout, even if its caller is cancelled. Meanwhile it is in `running`."""
+async def shielded(call: Call[_T]) -> _T:
+    """Completes a call, which must have a timeout, even if its caller is cancelled."""
     if is_blocking():
         return await call
-    task = start_shielded(call, running)
+    task = start_shielded(call)
     await asyncio.wait([task])
     return task.result()
 
 
-def start_shielded(call: Call[_T], running: set[asyncio.Task[Any]] | None = None) -> asyncio.Task[_T]:
+def start_shielded(call: Call[_T]) -> asyncio.Task[_T]:
     # Without `loop`, Python 3.11 crashes here while it destroys an unfinished task at exit.
     task = retain(_Cleanup(call, loop=asyncio.get_running_loop(), name="odgm-cleanup"))
     task.add_done_callback(asyncio.Task.exception)  # A cancelled caller does not retrieve it.
-    if running is not None:
-        running.add(task)
-        task.add_done_callback(running.discard)
     return task

@@ -8,7 +8,6 @@ import asyncio
 import atexit
 import contextlib
 import ctypes
-import math
 import os
 import sys
 import threading
@@ -20,11 +19,12 @@ from typing import Any, TypeAlias, TypeVar
 import zenoh
 from zenoh.handlers import FifoChannel
 
-from ._background import in_background, join_tasks, join_threads, off_loop, retain, shielded, start_shielded
+from ._background import in_background, join_threads, off_loop, retain, shielded
 from ._errors import Closed, Error
 from ._failover import OVERDUE, Pending
 from ._replies import Replies, TaskReplies, ThreadReplies
 from ._sender import Sender
+from ._shutdown import Shutdown
 from ._waiting import Call, Signal, is_blocking, run
 
 _T = TypeVar("_T")
@@ -38,8 +38,6 @@ _UNCONSOLIDATED, _REMOTE = zenoh.ConsolidationMode.NONE, zenoh.Locality.REMOTE
 _UNBLOCKED_BYTES = 1024
 """A request of this size fits into an empty transmission queue, even with the small frames of a datagram link."""
 _SHUTDOWN_TIMEOUT = 2.0
-_CLOSE_TIMEOUT = 5.0
-"""How long `close` waits for the ends of locks and claims. It outlasts an election and a move."""
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
 
@@ -71,7 +69,6 @@ class Channel:
         self._senders: dict[bool, Sender] = {}
         """By whether their queries are urgent."""
         self._in_flight: set[TaskReplies] = set()
-        self._shielded: set[asyncio.Task[Any]] = set()
         self._owned = owned
         self._cancel = zenoh.CancellationToken()
         self._closed = Signal()
@@ -79,17 +76,8 @@ class Channel:
         self._observers: list[object] = []
         self._calls: set[object] = set()
         self.is_closing = False
-        self.crash: str | None = None
-        """The exception that is closing the channel, if any."""
-        self.is_in_outage = False
-        """Whether a cleanup has got no reply, and no request of a lock or a claim has succeeded since."""
-        self.close_deadline = math.inf
-        self.last_cleanups: set[Callable[[], Call[None] | None]] = set()
-        """They become `cleanups` when no others are left, and wait until `close_deadline` at most."""
-        self.lapsing: dict[Callable[[], None], float] = {}
-        """The cleanups of the claims that nothing refers to, and when these expire."""
-        self.cleanups: set[Callable[[], Call[None] | None]] = set()
-        """Functions that `close` runs while requests are still possible. They may run more than once."""
+        self.shutdown = Shutdown()
+        self.cleanups = self.shutdown.cleanups
         _open.add(self)
 
     def serve_tasks(self) -> None:
@@ -298,45 +286,21 @@ class Channel:
         # The thread still releases the objects of `work` after the call, and their destructors enter zenoh too.
         in_background(name, perform)
 
-    async def shield(self, call: Call[_T]) -> _T:
-        """Completes a call even if its caller is cancelled. `close` waits for it."""
-        return await shielded(call, self._shielded)
-
     async def close(self, raised: BaseException | None = None) -> None:
         if isinstance(raised, Exception) and not self.is_closing:
-            self.crash = repr(raised)
+            self.shutdown.crash = repr(raised)
         await shielded(self._close())
 
     async def _close(self) -> None:
         if _forked.is_set():
             return
         self.is_closing = True
-        waited = _SHUTDOWN_TIMEOUT if self.is_in_outage else 0
-        self.close_deadline = min(self.close_deadline, time.monotonic() + _CLOSE_TIMEOUT - waited)
         try:
-            while cleanups := self.cleanups.copy() or self.last_cleanups.copy():
-                self.cleanups |= cleanups & self.last_cleanups
-                self.last_cleanups -= cleanups
-                if is_blocking():
-                    for cleanup in cleanups:
-                        await self._clean_up(cleanup)
-                else:
-                    await asyncio.gather(*(start_shielded(self._clean_up(cleanup)) for cleanup in cleanups))
-            await join_tasks(self._shielded, 2 * _SHUTDOWN_TIMEOUT)
+            await self.shutdown.run()
         finally:
             self._closed.set()
             self._replace_senders({})
             await off_loop("close", self._disconnect)
-
-    async def _clean_up(self, cleanup: Callable[[], Call[None] | None]) -> None:
-        """A cleanup stays registered until it has ended, so that a concurrent `close` does not disconnect before."""
-        try:
-            if cleanup in self.cleanups and (call := cleanup()) is not None:
-                await call
-        except Error:
-            pass
-        finally:
-            self.cleanups.discard(cleanup)
 
     def _disconnect(self) -> None:
         self._cancel.cancel()  # type: ignore[no-untyped-call]

@@ -26,8 +26,6 @@ _LOOKUP_TIMEOUT = 1.0
 _ROUTES_MAX_AGE, _WRONG_ROUTES_MAX_AGE = 10.0, 0.5
 MAX_TIMEOUT = 3600.0
 """The longest timeout that nodes accept."""
-CLEANUP_TIMEOUT = 2.0
-"""Timeout for giving back a lock or a claim while the program is unwinding. After a failure, either expires."""
 
 
 class Client:

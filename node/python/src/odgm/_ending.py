@@ -7,8 +7,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from . import _uptime
-from ._client import CLEANUP_TIMEOUT, Client
+from ._client import Client
 from ._errors import Busy, Closed, Conflict, Error, NotLeader, OutcomeUnknown
+from ._shutdown import CLEANUP_TIMEOUT
 from ._waiting import Signal, run
 
 RETRY_PAUSE = 0.05
@@ -48,8 +49,8 @@ class Ending:
         channel = self._client.channel
         try:
             with self._logging_errors():
-                if not channel.is_in_outage and await self._try(CLEANUP_TIMEOUT) is not None:
-                    channel.is_in_outage = True
+                if not channel.shutdown.is_in_outage and await self._try(CLEANUP_TIMEOUT) is not None:
+                    channel.shutdown.is_in_outage = True
         finally:
             self.continue_in_background()
 
@@ -86,7 +87,7 @@ class Ending:
             self._conclude()
             raise
         self._conclude()
-        self._client.channel.is_in_outage = False
+        self._client.channel.shutdown.is_in_outage = False
         return None
 
     def _conclude(self) -> None:
@@ -96,10 +97,10 @@ class Ending:
     def _at_close(self) -> None:
         """All requests start before any is awaited."""
         self.continue_in_background()
-        self._client.channel.last_cleanups.add(self._await_deadline)
+        self._client.channel.shutdown.waits.add(self._await_deadline)
 
     async def _await_deadline(self) -> None:
-        left = self._client.channel.close_deadline - time.monotonic()
+        left = self._client.channel.shutdown.deadline - time.monotonic()
         if not (self._has_thread or self._is_over.is_set()):
             await self._try(max(left, _LAST_TIMEOUT))
         if not await self._is_over.wait(left if self._has_thread else 0):

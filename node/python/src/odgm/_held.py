@@ -34,8 +34,8 @@ class _Stamp(NamedTuple):
 
 
 def _stamp(sample: zenoh.Sample) -> _Stamp:
-    written, time = _decode.written(sample), int(str(sample.timestamp or 0).partition("/")[0])
-    return _Stamp(written.revision, written.created_revision, written.version, time)
+    written, time = _decode.written(sample), _decode.reply(sample)[0]
+    return _Stamp(written.revision, written.created_revision, written.version, time or 0)
 
 
 def _cause(known: _Stamp, entry: _Stamp, value: _Stamp) -> Literal["renewed", "replaced", "lost"]:
@@ -113,7 +113,7 @@ class Held(Lease):
             await self._leave("/claim", "delete", uuid.uuid4().hex, timeout)
 
     def abandon(self) -> None:
-        self.give_back(self.client.channel.crash)
+        self.give_back(self.client.channel.shutdown.crash)
 
     async def _touch(self, timeout: float) -> None:
         async def request(revision: int, timeout: float) -> None:

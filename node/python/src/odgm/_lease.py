@@ -35,7 +35,7 @@ class Lease(abc.ABC):
         self.client, self.subject, self._ttl, self._sent = client, subject, ttl, sent
         self.ended = Signal()
         """Set when the renewals end."""
-        client.channel.is_in_outage = False
+        client.channel.shutdown.is_in_outage = False
 
     @property
     def held_until(self) -> float:
@@ -49,10 +49,10 @@ class Lease(abc.ABC):
         """From now on, closing the grid ends the lease."""
         channel = self.client.channel
         channel.cleanups.add(self.abandon)
-        for abandon, expiry in channel.lapsing.copy().items():
+        for abandon, expiry in channel.shutdown.lapsing.copy().items():
             if _uptime.now() >= expiry:
                 channel.cleanups.discard(abandon)
-                channel.lapsing.pop(abandon, None)
+                channel.shutdown.lapsing.pop(abandon, None)
         if renew:
             channel.spawn("renewals", self._keep)
 
@@ -60,12 +60,12 @@ class Lease(abc.ABC):
         """Lets the lease expire, unless the grid closes first. The garbage collector may call this."""
         self.ended.set()
         if self.abandon in self.client.channel.cleanups:
-            self.client.channel.lapsing[self.abandon] = _uptime.now() + self._ttl
+            self.client.channel.shutdown.lapsing[self.abandon] = _uptime.now() + self._ttl
 
     async def renew(self, timeout: float) -> None:
         sent = _uptime.now()
         await self._touch(timeout)
-        self._sent, self.client.channel.is_in_outage = sent, False
+        self._sent, self.client.channel.shutdown.is_in_outage = sent, False
 
     async def _keep(self) -> None:
         """Renews after each third of the time to live, until the lease ends or that is refused."""

@@ -10,7 +10,7 @@ import uuid
 from . import _encode, _uptime
 from ._attempt import Request
 from ._channel import closed
-from ._client import CLEANUP_TIMEOUT, Client
+from ._client import Client
 from ._compat import Self
 from ._ending import RETRY_PAUSE, Ending
 from ._errors import (
@@ -26,6 +26,7 @@ from ._errors import (
 from ._grant import Grant, Target
 from ._interrupt import Interrupt
 from ._lease import holder_payload
+from ._shutdown import CLEANUP_TIMEOUT
 from ._values import Duration, Value
 from ._waiting import Signal, is_blocking
 
@@ -104,8 +105,8 @@ class _Contender:
         await self.leave()
         if self._loop is not None and not self._loop.is_running():
             return
-        channel = self._target.client.channel
-        while not (channel.is_in_outage or await self.ended.wait(RETRY_PAUSE)) and _uptime.now() < deadline:
+        shutdown = self._target.client.channel.shutdown
+        while not (shutdown.is_in_outage or await self.ended.wait(RETRY_PAUSE)) and _uptime.now() < deadline:
             await self.leave()
 
     async def _request(self, wait: float, timeout: float) -> Grant:
