@@ -31,5 +31,5 @@ class Opening(Coroutine[Any, Any, _T_co]):
         self._opened = await self._call
         return self._opened
 
-    async def __aexit__(self, *ending: Any) -> None:
-        await self._opened.__aexit__(*ending)
+    async def __aexit__(self, kind: type[BaseException] | None, raised: BaseException | None, *_: object) -> None:
+        await self._opened.__aexit__(kind, raised, None)
