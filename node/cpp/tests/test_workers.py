@@ -1,6 +1,7 @@
 """The workers in examples/workers, one for each client, through the failures of three nodes."""
 
 import contextlib
+import json
 import os
 import socket
 import subprocess
@@ -57,6 +58,12 @@ def orders_in_progress(orders: odgm.Collection, workers: list[Worker]) -> list[s
     return sorted(claim.text for claim in orders.list("*/claim") if claim.object not in done)
 
 
+def clients_of(node: Node) -> int:
+    with contextlib.suppress(OSError):
+        return int(json.loads(node.http("/console/clients"))["nodes"][0]["connected"])
+    return 0
+
+
 def wire(nodes: list[Node], stack: contextlib.ExitStack) -> dict[Node, list[Proxy]]:
     """Leads all connections between the nodes through proxies, and returns those of each node."""
     wires: dict[Node, list[Proxy]] = {node: [] for node in nodes}
@@ -81,7 +88,9 @@ def test_no_failure_ends_a_loop_repeats_a_job_or_counts_an_attempt(tmp_path: Pat
     with contextlib.ExitStack() as stack:
         wires = wire(nodes, stack)
         workers = stack.enter_context(working(nodes, tmp_path))  # They start first, as on a robot that boots.
-        stack.enter_context(running(nodes))
+        stack.enter_context(nodes[0])
+        until(lambda: clients_of(nodes[0]) >= len(workers))
+        stack.enter_context(running(nodes[1:]))
         grid = stack.enter_context(odgm.connect([node.endpoint for node in nodes], timeout=DEADLINE))
         orders, locks = grid.collection("orders"), grid.collection("locks")
         until(lambda: all(len(grid.admin(f"shards/{it}")["voters"]) == 3 for it in ("locks/0", "orders/0", "orders/1")))
@@ -134,7 +143,7 @@ def test_an_unavailable_partition_does_not_stall_the_others(tmp_path: Path) -> N
         jobs = {f"order-{number}": f"dock-{number % 8}" for number in range(900)}
         orders.put_many({job: "closed" for job in jobs if orders.partition(job) == 0})
         plain = orders.claims(ttl=600)
-        with working(nodes, tmp_path) as workers, next(plain) as order:
+        with next(plain) as order, working(nodes, tmp_path) as workers:
             # The partition fails while each worker has one of its jobs.
             with grid.lock("locks/closed", ttl=600):
                 until(lambda: len(orders_in_progress(orders, workers)) == len(workers) + 1)
