@@ -13,6 +13,7 @@ from later_node import REFUSAL, LaterNode
 from nodes import DEADLINE, Node, Proxy, until
 from odgm import aio
 from test_aio_concurrency import start
+from test_scenarios import reconnect
 
 KEYS = [f"k{number}" for number in range(40)]
 
@@ -40,6 +41,7 @@ async def test_each_call_of_a_batch_gets_its_own_result(node: Node, things: odgm
             *puts, mine.put("k9", "", if_absent=True), *repeats, return_exceptions=True
         )
         assert isinstance(exists, aio.Exists) and first == second == 1
+        await mine.get("k9")  # The first batches of reads are small, until the size of the values is known.
         items = await asyncio.gather(*map(mine.get, [*KEYS, "absent"]))
     assert 2 <= node.count("odgm_batches_total", things.name) <= 8
     assert items == [*map(things.get, KEYS), None]
@@ -64,6 +66,30 @@ async def test_values_that_exceed_one_reply_all_arrive(node: Node, things: odgm.
     async with aio.connect(node.endpoint, timeout=DEADLINE, attempt_timeout=DEADLINE) as grid:
         items = await asyncio.gather(*map((await opened(grid, things.name)).get, ["large"] * 12))
     assert all(item and item.value == value for item in items)
+
+
+async def test_a_batch_is_small_enough_for_a_slow_link(node: Node, things: odgm.Collection) -> None:
+    async with aio.connect(node.endpoint, timeout=DEADLINE, attempt_timeout=DEADLINE) as grid:
+        mine = await opened(grid, things.name)
+        await asyncio.gather(*(mine.put(key, bytes(12_000)) for key in KEYS))
+        await mine.get("k0")
+        await asyncio.gather(*map(mine.get, KEYS))
+    assert node.count("odgm_batches_total", things.name) >= 2 * len(KEYS) / 4
+
+
+async def test_a_large_write_waits_for_a_cancelled_batch(things: odgm.Collection, proxy: Proxy) -> None:
+    async with aio.connect(proxy.endpoint, timeout=DEADLINE, attempt_timeout=DEADLINE) as grid:
+        mine, proxy.withholds_replies = await opened(grid, things.name), True
+        small = await start(*map(mine.increment, ["n"] * 5))
+        while not (item := things.get("n")) or item.text != "5":
+            await asyncio.sleep(0.01)
+        for task in small:
+            task.cancel()
+        (large,) = await start(mine.put("n", bytes(20_000)))
+        await asyncio.sleep(0.3)
+        assert things.get("n") == item
+        reconnect(proxy)
+        await large
 
 
 async def test_a_batch_whose_reply_is_lost_runs_once(things: odgm.Collection, proxy: Proxy) -> None:

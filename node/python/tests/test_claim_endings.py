@@ -42,10 +42,20 @@ def test_the_end_of_a_claim_gives_up_when_it_has_expired(node: Node, jobs: odgm.
 
 @pytest.mark.parametrize(
     ("last_line", "next_attempt"),
-    [("grid.close()", 1), ("try: 1 / 0\nexcept Exception: grid.close()", 1), ("pass", 1), ("1 / 0", 2), ("with grid: 1 / 0", 2)]
+    [
+        ("grid.close()", 1),
+        ("try: 1 / 0\nexcept Exception: grid.close()", 1),
+        ("pass", 1),
+        ("1 / 0", 2),
+        ("with grid: 1 / 0", 2),
+    ],
 )
-def test_only_a_crash_counts_as_an_attempt(node: Node, jobs: odgm.Collection, last_line: str, next_attempt: int) -> None:
-    program = f"import odgm\ngrid = odgm.connect()\njob = grid.collection({jobs.name!r}).claim(ttl=600)\nprint(job.key)\n"
+def test_only_a_crash_counts_as_an_attempt(
+    node: Node, jobs: odgm.Collection, last_line: str, next_attempt: int
+) -> None:
+    program = (
+        f"import odgm\ngrid = odgm.connect()\njob = grid.collection({jobs.name!r}).claim(ttl=600)\nprint(job.key)\n"
+    )
     with python(node.endpoint, "-c", program + last_line) as worker:
         assert worker.communicate(timeout=DEADLINE)[0] == "job\n"
     again = jobs.claim(wait=DEADLINE)

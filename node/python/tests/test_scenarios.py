@@ -42,7 +42,8 @@ def play(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> 
     with contextlib.ExitStack() as stack:
         for step in [FIRST_STEP, *scenario["steps"]]:
             if step["do"] == "connect":
-                remote = kept["grid"] = stack.enter_context(odgm.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000))
+                remote = odgm.connect(proxy.endpoint, timeout=5, wait=step["wait"] / 1000)
+                kept["grid"] = stack.enter_context(remote)
                 continue
             try:
                 given = run(step, remote.collection(name), proxy, kept)

@@ -11,7 +11,6 @@ from ._errors import from_refusal
 _RESULT = struct.Struct("<BQ")
 _SUCCEEDED, _REFUSED = 0, 1
 _SHORT_LENGTHS = [bytes([number]) for number in range(0x80)]
-_MAX_KEY_BYTES = 512
 
 
 class Body:
@@ -24,7 +23,8 @@ class Body:
         self.rid = request.rid
         self._parameters = _encode.parameters(request.parameters)
         contents = len(request.payload or b"") + len(request.attachment or b"")
-        self.size = _MAX_KEY_BYTES + len(self._parameters) + contents
+        self.size = len(self._parameters) + contents
+        """Without the key."""
 
     def query(self, key: str) -> Query:
         request = self.request

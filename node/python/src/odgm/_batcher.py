@@ -21,16 +21,20 @@ from ._routes import Route
 _MAX_DELAY = 0.01
 _LONE_REQUESTS = 2
 """Number of requests that may be in flight without delaying the next batch."""
-_BATCH_REQUESTS, _BATCH_BYTES = 256, 256 << 10
+_BATCH_REQUESTS, _BATCH_BYTES = 256, 32 << 10
+"""The bytes include the expected replies. A batch is lost as a whole if a slow link does not carry it in time."""
+_FIRST_READ_BYTES = 4 << 10
+"""The expected size of a value until one has been read."""
 _SUSPENSION = 5.0
 """How long requests are sent one by one after a batch was not served."""
+_MAX_KEY_BYTES = 512
 _MAX_LANES = 4096
 
 
 class Single(Flight):
     """The first attempt of a request for one key. It is a flight of its own unless it joins a batch."""
 
-    __slots__ = "body", "lane", "outcome", "path", "route", "selector"
+    __slots__ = "batch_deadline", "body", "is_batchable", "lane", "outcome", "path", "route", "selector"
 
     route: Route
     selector: str
@@ -38,6 +42,20 @@ class Single(Flight):
     body: _batch_format.Body
     lane: "_Lane"
     outcome: asyncio.Future[Outcome]
+    batch_deadline: float
+    is_batchable: bool
+
+    def end(self, outcome: Outcome) -> None:
+        """Until now, even a cancelled request keeps later ones from overtaking it."""
+        line = self.route.line
+        if not self.outcome.done():
+            if self.error is None:
+                self.outcome.set_result(outcome)
+            else:
+                self.outcome.set_exception(self.error)
+        line.batchable -= self.is_batchable
+        if line.unbatchable:
+            line.advance()
 
     def query(self) -> Query | None:
         return None if self.outcome.done() else self.body.query(self.key)
@@ -46,11 +64,8 @@ class Single(Flight):
         outcome = decide(self.replies, self.body.rid)
         if isinstance(outcome, tuple):
             self.route.incarnation = outcome[3][_decode.INCARNATION]
-        if not self.outcome.done():
-            if self.error is None:
-                self.outcome.set_result(outcome)
-            else:
-                self.outcome.set_exception(self.error)
+            self.lane.reply_bytes = len(outcome[2])
+        self.end(outcome)
         self.lane.landed(1)
         return shows_service(outcome)
 
@@ -66,7 +81,7 @@ class Batcher:
         self._lanes: dict[str, _Lane] = {}
 
     def submit(
-        self, route: Route, selector: str, path: str, body: _batch_format.Body, deadline: float
+        self, route: Route, selector: str, path: str, body: _batch_format.Body, deadline: float, batch_deadline: float
     ) -> asyncio.Future[Outcome]:
         """Makes one attempt. `selector` is that of the batch that the request may join."""
         single = Single(f"{route.key}/{path}", deadline)
@@ -74,19 +89,23 @@ class Batcher:
         single.selector = selector
         single.path = path
         single.body = body
-        single.lane = lane = self._lanes.get(route.plane_key) or self._add_lane(route.plane_key)
+        single.batch_deadline = batch_deadline
+        line = route.line
+        single.is_batchable = line.batchable > 0 or not line.unbatchable
+        single.lane = lane = self._lanes.get(route.plane_key) or self._add_lane(route.plane_key, body)
         single.outcome = asyncio.Future(loop=self.loop)
-        is_alone = route.line.active == 1 and lane.in_flight < _LONE_REQUESTS and not lane.is_busy
-        if is_alone or not route.line.batchable:
+        is_alone = line.active == 1 and not line.batchable and lane.in_flight < _LONE_REQUESTS and not lane.is_busy
+        line.batchable += single.is_batchable
+        if is_alone or not single.is_batchable:
             lane.send_alone(single)
         else:
             lane.gather(single)
         return single.outcome
 
-    def _add_lane(self, key: str) -> "_Lane":
+    def _add_lane(self, key: str, first: _batch_format.Body) -> "_Lane":
         if len(self._lanes) >= _MAX_LANES:
             self._lanes.clear()
-        return self._lanes.setdefault(key, _Lane(self))
+        return self._lanes.setdefault(key, _Lane(self, _FIRST_READ_BYTES if first.rid is None else 0))
 
 
 @dataclass(eq=False, slots=True)
@@ -94,6 +113,8 @@ class _Lane:
     """The reads or the writes of a collection. Its batches leave together, or the fastest node would get tiny ones."""
 
     batcher: Batcher
+    reply_bytes: int
+    """The mean size of the values in the last reply."""
     in_flight: int = 0
     is_busy: bool = False
     """Whether the last batch had more than `_LONE_REQUESTS`."""
@@ -105,7 +126,7 @@ class _Lane:
 
     def send_alone(self, single: Single) -> None:
         self.in_flight += 1
-        self.batcher.flights.start(single, single.body.size)
+        self.batcher.flights.start(single, _MAX_KEY_BYTES + single.body.size)
 
     def gather(self, single: Single) -> None:
         if not self._waiting:
@@ -114,8 +135,9 @@ class _Lane:
                 return
             self._timer = self.batcher.loop.call_later(_MAX_DELAY, self._flush)
         self._waiting.append(single)
-        self._bytes += single.body.size
-        if len(self._waiting) >= _BATCH_REQUESTS or self._bytes >= _BATCH_BYTES:
+        self._bytes += single.body.size + len(single.path.encode())
+        waiting = len(self._waiting)
+        if waiting >= _BATCH_REQUESTS or self._bytes + waiting * self.reply_bytes >= _BATCH_BYTES:
             self._flush()
         elif not self._is_due:
             self._check_due()
@@ -153,38 +175,41 @@ class _Lane:
             for single in singles:
                 batches.setdefault(single.selector, []).append(single)
             for batch in batches.values():
-                self.batcher.flights.start(_Batch(self, batch), size)
+                self.batcher.flights.start(_Batch(self, batch), _MAX_KEY_BYTES + size)
 
 
 class _Batch(Flight):
     def __init__(self, lane: _Lane, singles: list[Single]) -> None:
-        super().__init__(singles[0].key, min([single.deadline for single in singles]))
+        super().__init__(singles[0].key, min([single.batch_deadline for single in singles]))
         self._lane, self._singles = lane, singles
-        self._count, self._route = len(singles), singles[0].route
+        self._route = singles[0].route
+        self._sent: list[Single] = []
         self._id = os.urandom(16)
 
     def query(self) -> Query | None:
-        singles = self._singles = [single for single in self._singles if not single.outcome.done()]
+        singles = self._sent = [single for single in self._singles if not single.outcome.done()]
         payload = _batch_format.join([single.body.encode(single.path) for single in singles])
         return (singles[0].selector, payload, None, self._id) if singles else None
 
     def land(self) -> bool:
-        lane, singles, outcome = self._lane, self._singles, decide(self.replies, None)
+        lane, singles, outcome = self._lane, self._sent, decide(self.replies, None)
         results = _batch_format.results(outcome, self._id, len(singles))
         # An older node refuses batches, and a router drops them if its access rules cover only the keys of objects.
         if results is None and singles:
             lane.suspended_until = time.monotonic() + _SUSPENSION
         has_not_run = isinstance(outcome, Refused) or self.error is not None
         is_routed = results is not None and self._route.is_located
-        for single, result in zip(singles, results or [None] * len(singles)):
-            if single.outcome.done():
-                continue
-            if has_not_run or _is_misrouted(single, result):
+        if sizes := [len(result[2]) for result in results or () if isinstance(result, tuple)]:
+            lane.reply_bytes = sum(sizes) // len(sizes)
+        answers = dict(zip(singles, results or ()))
+        for single in self._singles:
+            result = answers.get(single)
+            if (has_not_run or _is_misrouted(single, result)) and not single.outcome.done():
                 is_routed = False
                 lane.send_alone(single)
             else:
-                single.outcome.set_result(result)
-        lane.landed(self._count)
+                single.end(result)
+        lane.landed(len(self._singles))
         lane.batcher.update_routes(self._route.collection, is_routed)
         return shows_service(outcome)
 

@@ -100,7 +100,9 @@ class Claim:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, raised: BaseException | None, *_: object) -> bool | None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, raised: BaseException | None, *_: object
+    ) -> bool | None:
         held = self._held
         if self._is_of_loop and isinstance(raised, Conflict) and raised in held.losses:
             held.lapse()

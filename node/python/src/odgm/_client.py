@@ -21,6 +21,7 @@ from ._permissions import Permissions
 from ._retry import Retry
 from ._routes import Routes, partition_of
 from ._turns import Turns
+from ._waiting import is_blocking
 
 _LOOKUP_TIMEOUT = 1.0
 _ROUTES_MAX_AGE, _WRONG_ROUTES_MAX_AGE = 10.0, 0.5
@@ -64,6 +65,8 @@ class Client:
             self.channel.check_open()
             if batcher is not None:
                 batcher.flights.retire()
+                # The requests of the former loop may never end.
+                self._turns, self.routes = Turns(self.root), {}
             batcher = self._batcher = Batcher(self.channel, self._update_routes)
         return batcher
 
@@ -135,7 +138,8 @@ class Client:
         self._fetched[collection] = time.monotonic()
         for plane in "", "@cmd":
             key = "/".join(filter(None, (self.root, plane, collection)))
-            self.routes[plane, collection] = Routes(key, collection, meta, self._turns)
+            if (routes := self.routes.get((plane, collection))) is None or routes.meta != meta:
+                self.routes[plane, collection] = Routes(key, collection, meta, self._turns)
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 
@@ -215,6 +219,8 @@ class Client:
                 retry, attempt.refusal, locate, request, collection, attempt_timeout, names_object=names_object
             )
 
+        if self._batcher is not None and not is_blocking():
+            self.batcher()
         first_key, timeout = await locate(), self.timeout if timeout is None else timeout
         return await (self._turns.run(first_key, timeout, send) if takes_turn else send(timeout))
 

@@ -33,7 +33,7 @@ class Routes:
     """The routes of one plane of a collection, each of which is made when it is first used."""
 
     def __init__(self, key: str, collection: str, meta: Mapping[str, Any], turns: Turns) -> None:
-        self._key, self._collection, self._meta, self._turns = key, collection, meta, turns
+        self._key, self._collection, self.meta, self._turns = key, collection, meta, turns
         self._partitions, self._separator = int(meta["partitions"]), meta.get("partition_by")
         self._routes: dict[int, Route] = {}
 
@@ -43,12 +43,12 @@ class Routes:
 
     def _route(self, partition: int) -> Route:
         key = f"{self._key}/{partition}"
-        serving = {shard["partition"]: shard.get("serving") for shard in self._meta.get("shards", ())}
+        serving = {shard["partition"]: shard.get("serving") for shard in self.meta.get("shards", ())}
         node, selector = serving.get(partition), f"{key}?op=batch"
-        if node is not None and self._meta.get("formats", 0) >= _NODE_SCOPE_FORMATS:
+        if node is not None and self.meta.get("formats", 0) >= _NODE_SCOPE_FORMATS:
             first = min(other for other in serving if serving[other] == node)
             selector = f"{self._key}/{first}?op=batch;scope=node"
-        incarnation = bytes.fromhex(self._meta.get("incarnation") or "")
+        incarnation = bytes.fromhex(self.meta.get("incarnation") or "")
         line = self._turns.line(key)
         return Route(self._collection, partition, self._key, key, line, selector, node is not None, incarnation)
 

@@ -24,10 +24,11 @@ async def send(
     """Returns the partition that served the request, and its reply."""
     if client.channel.is_closing:
         client.channel.check_open()
+    batcher = None if is_blocking() else client.batcher()
     while (routes := client.routes.get((plane, collection))) is None:
         await client.partitions(collection, max_age=0)
     route, timeout = routes.to(object_id), client.timeout
-    line = None if is_blocking() else route.line
+    line = None if batcher is None else route.line
     if line is not None and not line.try_enter():
         timeout -= await line.enter()
     try:
@@ -39,22 +40,18 @@ async def send(
             timeout = min(timeout, client.retry_window)
         started = time.monotonic()
         limit = min(timeout, client.attempt_timeout)
-        if line is None:
+        if batcher is None:
             outcome = _attempt(client, f"{route.key}/{path}", body, limit)
         else:
-            is_batchable = line.batchable > 0 or not line.unbatchable
-            line.batchable += is_batchable
-            try:
-                outcome = await client.batcher().submit(route, selector, path, body, started + limit)
-            finally:
-                line.batchable -= is_batchable
+            # A batch waits for its slowest partition, so it must leave time for a retry.
+            batch_deadline = started + min(limit, timeout / 2)
+            outcome = await batcher.submit(route, selector, path, body, started + limit, batch_deadline)
         if isinstance(outcome, tuple):
             result = route.partition, outcome
         elif isinstance(outcome, NotFound):
             raise outcome
         else:
             client.channel.check_open()
-            route.line.advance()
             attempt = await client.retry(
                 Retry(f"{route.key}/{path}", body.rid, timeout, started),
                 outcome,

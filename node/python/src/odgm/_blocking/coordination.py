@@ -127,5 +127,7 @@ class Claim:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> bool | None:
+    def __exit__(
+        self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object
+    ) -> bool | None:
         return run(self._core.__aexit__(kind, raised))
