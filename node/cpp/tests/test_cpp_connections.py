@@ -59,7 +59,9 @@ def test_logins_and_certificates(has_roles: bool, tmp_path: Path) -> None:
         node.config["access"] = {
             "users": {"arm": {"password_file": str(password), "roles": ["arm"]}},
             "certificates": {"gate": ["gate"]},
-            "roles": {it: [{"collections": ["default"], "objects": [it], "allow": ["write"]}] for it in ("arm", "gate")},
+            "roles": {
+                it: [{"collections": ["default"], "objects": [it], "allow": ["write"]}] for it in ("arm", "gate")
+            },
         }
     own = {"cacert": "ca.pem", "cert": "gate.pem", "key": "gate.key"}
     options = {"endpoints": endpoint, "collection": "default", "wait": 600_000, "timeout": 30_000}

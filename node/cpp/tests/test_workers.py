@@ -147,7 +147,11 @@ def test_an_unavailable_partition_does_not_stall_the_others(tmp_path: Path) -> N
             # The partition fails while each worker has one of its jobs.
             with grid.lock("locks/closed", ttl=600):
                 until(lambda: len(orders_in_progress(orders, workers)) == len(workers) + 1)
-                orders.put_many({job: dock for job, dock in jobs.items() if serving[orders.partition(job)] != serving[0]})
-                next(node for node in nodes if node.name == serving[0]).kill()
+                orders.put_many({job: jobs[job] for job in jobs if serving[orders.partition(job)] != serving[0]})
+                nodes.sort(key=lambda node: node.name != serving[0])
+                nodes[0].kill()
             each_loads(workers, 20)  # Each claim in the missing partition would take 10 s.
-        assert not order.finished and next(plain).held
+        assert not order.finished
+        (failed := next(orders.claims(max_attempts=1))).fail()
+        assert "at least 1" in nodes[1].run("put-back", "--all", "orders", "--timeout", "3s", code=3)
+        assert orders.get(f"{failed.key}/claim.failed") is None

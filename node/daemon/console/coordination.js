@@ -3,7 +3,11 @@
 import { h, route } from "./dom.js";
 import { failedItems } from "./failed.js";
 import { count, counted, duration } from "./format.js";
+import { capturesOf, ownName } from "./names.js";
 import { age, hiddenNote, note, objectLink, section, since } from "./report.js";
+
+/** @type {(cluster: any, collection: string) => (id: string) => string} */
+const namer = (cluster, collection) => (id) => ownName(capturesOf(cluster, collection), id);
 
 /** @type {(value: string) => HTMLElement} */
 const caller = (value) => (value ? h("code", {}, value) : h("small", {}, "unnamed"));
@@ -14,9 +18,9 @@ function heldFor(report, times) {
   return times.is_exact ? age(report, times.held_ms) : `at least ${duration(times.held_ms)}`;
 }
 
-/** @type {(report: any) => HTMLElement} */
-export function locks(report) {
-  const all = Object.entries(report.collections).map(([name, { locks }]) => ({ name, ...locks }));
+/** @type {(cluster: any, report: any) => HTMLElement} */
+export function locks(cluster, report) {
+  const all = Object.entries(report.collections).map(([name, { locks }]) => ({ name, shown: namer(cluster, name), ...locks }));
   const partial = all.filter((it) => it.is_partial).map(({ name }) => name);
   return section(
     "Locks",
@@ -29,9 +33,9 @@ export function locks(report) {
 }
 
 /** @type {(collection: any, report: any) => any[][]} */
-function lockRows({ name, held, waiting, named }, report) {
+function lockRows({ name, shown, held, waiting, named }, report) {
   const rows = named.map((lock) => [
-    objectLink(name, lock.object),
+    objectLink(name, lock.object, `${name}/${shown(lock.object)}`),
     caller(lock.holder),
     [lock.waiters.map((waiter, index) => [index > 0 && ", ", caller(waiter)]), lock.waiting > lock.waiters.length && " …"],
     count(lock.waiting),
@@ -44,15 +48,15 @@ function lockRows({ name, held, waiting, named }, report) {
   return held > named.length ? [...rows, [others, null, null, count(theirWaiters), null, null, null]] : rows;
 }
 
-/** @type {(report: any) => (HTMLElement | false)[]} */
-export function queues(report) {
-  const all = Object.entries(report.collections).flatMap(([name, { queue }]) => (queue.is_used ? [{ name, ...queue }] : []));
-  const cells = ({ name, ready, claimed, delayed, failed, oldest, oldest_unix_ms, is_partial }) => {
+/** @type {(cluster: any, report: any) => (HTMLElement | false)[]} */
+export function queues(cluster, report) {
+  const all = Object.entries(report.collections).flatMap(([name, { queue }]) => (queue.is_used ? [{ name, shown: namer(cluster, name), ...queue }] : []));
+  const cells = ({ name, shown, ready, claimed, delayed, failed, oldest, oldest_unix_ms, is_partial }) => {
     const atLeast = (number) => `${is_partial ? "≥ " : ""}${count(number)}`;
     const href = route("browse", { collection: name, pattern: "*/claim.failed" });
     return [
       h("b", {}, name),
-      oldest && objectLink(name, oldest, oldest),
+      oldest && objectLink(name, oldest, shown(oldest)),
       oldest_unix_ms && since(report, oldest_unix_ms),
       `${is_partial ? "≈ " : ""}${count(ready)}`,
       claimed > 0 ? claimsLink(name, atLeast(claimed)) : atLeast(claimed),
@@ -80,8 +84,13 @@ const claimsLink = (collection, text) => h("a", { href: route("browse", { collec
 
 /** @type {(queues: any[], report: any) => HTMLElement} */
 function claimedItems(queues, report) {
-  const rows = queues.flatMap(({ name, claimed, claims = [] }) => {
-    const named = claims.map(({ object, worker, times }) => [objectLink(name, object), caller(worker), heldFor(report, times), duration(times.left_ms)]);
+  const rows = queues.flatMap(({ name, shown, claimed, claims = [] }) => {
+    const named = claims.map(({ object, worker, times }) => [
+      objectLink(name, object, `${name}/${shown(object)}`),
+      caller(worker),
+      heldFor(report, times),
+      duration(times.left_ms),
+    ]);
     const others = `${counted(claimed - named.length, named.length ? "more item" : "item")} in ${name}`;
     return claimed > named.length ? [...named, [claimsLink(name, others), null, null, null]] : named;
   });

@@ -14,15 +14,15 @@ let isBusy = false;
 export function failedItems(queues, report) {
   const failing = queues.filter(({ failures }) => failures.length > 0);
   const isAllowed = (name) => report.may_put_back?.includes(name);
-  const button = (queue, item, text) =>
+  const button = (queue, item, text, label) =>
     isAllowed(queue) &&
-    h("button", { "data-key": JSON.stringify([queue, item]), class: "put-back", "aria-label": item && `${text} ${queue}/${item}` }, text);
-  const rows = failing.flatMap(({ name, failures }) =>
+    h("button", { "data-key": JSON.stringify([queue, item, label]), class: "put-back", "aria-label": item && `${text} ${label}` }, text);
+  const rows = failing.flatMap(({ name, shown, failures }) =>
     failures.map(([id, { attempts, reason }]) => [
-      objectLink(name, `${id}/claim.failed`, `${name}/${id}`),
+      objectLink(name, `${id}/claim.failed`, `${name}/${shown(id)}`),
       reason,
       count(attempts),
-      button(name, id, "Put back"),
+      button(name, id, "Put back", `${name}/${shown(id)}`),
     ]),
   );
   const unlisted = failing.reduce((sum, { failed }) => sum + failed, 0) - rows.length;
@@ -48,18 +48,19 @@ export function failedItems(queues, report) {
 export async function putBackOnClick(root, { target, detail }) {
   // The second click of a double click could hit the next item.
   if (!target.matches(".put-back") || isBusy || detail > 1) return;
-  const [queue, item] = JSON.parse(target.dataset.key);
+  const [queue, item, label] = JSON.parse(target.dataset.key);
   let done = 0;
   const progress = () => `Put back ${counted(done, "item")} in ${queue}`;
+  const onDone = () => {
+    done++;
+    tell("warn", `${progress()} so far…`);
+  };
   isBusy = true;
   tell("warn", "Putting back…");
   try {
-    await putBack(root, queue, item, () => {
-      done++;
-      tell("warn", `${progress()} so far…`);
-    });
+    await (item === null ? putBackAll(root, queue, onDone) : putBack(root, queue, [item], onDone));
     if (item === null) tell("good", `${progress()}.`);
-    else tell("good", done ? `Put back ${queue}/${item}.` : `${queue}/${item} is no longer a failed item.`);
+    else tell("good", done ? `Put back ${label}.` : `${label} is no longer a failed item.`);
   } catch (error) {
     tell("bad", `${done ? `${progress()}, and then failed` : "Failed to put back"}. ${error.message}`);
   }
@@ -67,12 +68,27 @@ export async function putBackOnClick(root, { target, detail }) {
 }
 
 /**
- * Without an item, lists all first, so that one that fails again is not put back twice.
- * @type {(root: string, queue: string, item: string | null, onDone: () => void) => Promise<void>}
+ * Lists a partition first, so that an item that fails again is not put back twice. One that is unavailable comes last,
+ * and does not stop the others.
+ * @type {(root: string, queue: string, onDone: () => void) => Promise<void>}
  */
-async function putBack(root, queue, item, onDone) {
+async function putBackAll(root, queue, onDone) {
+  const { shards } = await (await request(url([root, "@meta", queue]))).json();
+  let failure;
+  for (const { partition } of shards.sort((a, b) => !a.serving - !b.serving)) {
+    try {
+      const failed = await records(url([root, queue, String(partition), "*/claim.failed"], { keys: 1 }));
+      await putBack(root, queue, failed.filter(({ entry }) => entry).map(({ object }) => object), onDone);
+    } catch (error) {
+      failure = error;
+    }
+  }
+  if (failure) throw failure;
+}
+
+/** @type {(root: string, queue: string, ids: string[], onDone: () => void) => Promise<void>} */
+async function putBack(root, queue, ids, onDone) {
   const path = (id, parameters) => url([root, queue, "*", `${id}/claim.failed`], parameters);
-  const ids = item === null ? (await records(path("*", { keys: 1 }))).filter(({ entry }) => entry).map(({ object }) => object) : [item];
   let failure;
   const work = async () => {
     while (ids.length > 0 && !failure) {

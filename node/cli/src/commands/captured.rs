@@ -33,6 +33,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Increment(increment) => (vec![&mut increment.key], vec![]),
         Command::Touch(touch) => (vec![&mut touch.key], vec![]),
         Command::Merge(merge) => (vec![&mut merge.key], vec![]),
+        Command::PutBack(arguments) => (arguments.item.iter_mut().collect(), vec![]),
         Command::History(history) => (vec![&mut history.key], vec![]),
         Command::Fleet { command: Some(Fleet::Wait { key }) } => (vec![key], vec![]),
         Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
