@@ -59,7 +59,7 @@ class Ending:
             with self._logging_errors():
                 run(self._repeat(None))
 
-        # A task would end with its loop. From Python 3.12 on, no thread can start during the exit.
+        # A task would end with its loop. Some versions of Python start no thread during the exit.
         if not (self._is_over.is_set() or self._has_thread or sys.is_finalizing()):
             with contextlib.suppress(RuntimeError):
                 self._client.channel.spawn_thread("ending", work)
