@@ -5,7 +5,9 @@ import contextlib
 import gc
 import os
 import threading
+import zlib
 from typing import Any
+from unittest.mock import Mock, patch
 
 import odgm
 import pytest
@@ -13,7 +15,6 @@ from later_node import REFUSAL, LaterNode
 from nodes import DEADLINE, Node, Proxy, until
 from odgm import aio
 from test_aio_concurrency import start
-from test_scenarios import reconnect
 
 KEYS = [f"k{number}" for number in range(40)]
 
@@ -77,19 +78,22 @@ async def test_a_batch_is_small_enough_for_a_slow_link(node: Node, things: odgm.
     assert node.count("odgm_batches_total", things.name) >= 2 * len(KEYS) / 4
 
 
-async def test_a_large_write_waits_for_a_cancelled_batch(things: odgm.Collection, proxy: Proxy) -> None:
+async def test_a_large_write_waits_for_a_cancelled_batch(
+    things: odgm.Collection, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with aio.connect(proxy.endpoint, timeout=DEADLINE, attempt_timeout=DEADLINE) as grid:
-        mine, proxy.withholds_replies = await opened(grid, things.name), True
-        small = await start(*map(mine.increment, ["n"] * 5))
-        while not (item := things.get("n")) or item.text != "5":
-            await asyncio.sleep(0.01)
-        for task in small:
-            task.cancel()
-        (large,) = await start(mine.put("n", bytes(20_000)))
-        await asyncio.sleep(0.3)
-        assert things.get("n") == item
-        reconnect(proxy)
-        await large
+        mine, channel = await opened(grid, things.name), grid._client.channel
+        monkeypatch.setattr(channel, "send", send := Mock(wraps=channel.send))
+        with proxy.stalled():
+            small = await start(*map(mine.increment, ["n"] * 5))
+            while send.call_count < 2:  # One lone request, and one batch.
+                await asyncio.sleep(0.01)
+            for task in small:
+                task.cancel()
+            (large,) = await start(mine.put("n", bytes(20_000)))
+            await asyncio.sleep(0.3)
+            assert send.call_count == 2
+        assert (await large).version == 6
 
 
 async def test_a_batch_whose_reply_is_lost_runs_once(things: odgm.Collection, proxy: Proxy) -> None:
@@ -115,9 +119,20 @@ async def test_batches_follow_a_repartition(node: Node, things: odgm.Collection)
         mine = await opened(grid, things.name)
         await asyncio.gather(*map(mine.increment, KEYS), *map(mine.get, KEYS))
         node.run("collection", "repartition", things.name, "2")
+        await mine.get(next(key for key in KEYS if zlib.crc32(key.encode()) % 6 == 0))  # It stays in partition 0.
         counts, items = map(mine.increment, ["n"] * 10), map(mine.get, KEYS)
         assert (await asyncio.gather(*counts, *items))[10:] == [*map(things.get, KEYS)]
         assert await mine.increment("n") == 11
+
+
+async def test_reads_without_raft_come_to_be_sent_once(node: Node, grid: odgm.Grid, name: str) -> None:
+    grid.create_collection(name, replication="mst", partitions=2).put_many(dict.fromkeys(KEYS, "x"))
+    async with aio.connect(node.endpoint, timeout=30) as own:
+        mine, channel = await opened(own, name), own._client.channel
+        with patch.object(channel, "send", wraps=channel.send) as send:
+            while not 0 < send.call_count < len(KEYS) / 4:
+                send.reset_mock()
+                assert all(await asyncio.gather(*map(mine.get, KEYS)))
 
 
 @pytest.mark.parametrize("is_shared", [False, True])

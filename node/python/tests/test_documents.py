@@ -98,6 +98,6 @@ def test_the_package_has_the_version_of_the_nodes() -> None:
     assert odgm.__version__ == re.findall(r'^version = "(.*)"', package, re.MULTILINE)[0]
 
 
-def test_the_manual_shows_the_tested_worker() -> None:
+def test_the_guide_shows_the_tested_worker() -> None:
     program = (REPOSITORY / "examples/workers/worker.py").read_text().partition("\n\n")[2]
     assert f"```python\n{program}```" in (REPOSITORY / "docs/build/workers.md").read_text()

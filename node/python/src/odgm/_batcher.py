@@ -63,7 +63,7 @@ class Single(Flight):
     def land(self) -> bool:
         outcome = decide(self.replies, self.body.rid)
         if isinstance(outcome, tuple):
-            self.route.incarnation = outcome[3][_decode.INCARNATION]
+            self.route.last_incarnation = outcome[3][_decode.INCARNATION]
             self.lane.reply_bytes = len(outcome[2])
         self.end(outcome)
         self.lane.landed(1)

@@ -140,6 +140,8 @@ class Client:
             key = "/".join(filter(None, (self.root, plane, collection)))
             if (routes := self.routes.get((plane, collection))) is None or routes.meta != meta:
                 self.routes[plane, collection] = Routes(key, collection, meta, self._turns)
+            else:
+                routes.confirm()
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 

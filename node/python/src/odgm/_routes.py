@@ -27,6 +27,8 @@ class Route:
     """Whether the serving node is known."""
     incarnation: bytes
     """An incarnation in which the keys of this route belong to `partition`."""
+    last_incarnation: bytes = b""
+    """That of the last reply. Without Raft, a partition has its own; but a new one may also mean a repartition."""
 
 
 class Routes:
@@ -40,6 +42,11 @@ class Routes:
     def to(self, object_id: str) -> Route:
         partition = partition_of(object_id, self._separator, self._partitions)
         return self._routes.get(partition) or self._routes.setdefault(partition, self._route(partition))
+
+    def confirm(self) -> None:
+        """Notes that the metadata is unchanged, so the replies so far did not follow a repartition."""
+        for route in self._routes.copy().values():
+            route.incarnation = route.last_incarnation or route.incarnation
 
     def _route(self, partition: int) -> Route:
         key = f"{self._key}/{partition}"
