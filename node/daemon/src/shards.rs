@@ -118,6 +118,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
             limits.is_volatile = collection.is_volatile();
             limits.role = collection.role();
             limits.mode = mode;
+            limits.lineage = collection.lineage(incarnation);
             // A partition that a repartition fills inherits what it receives.
             limits.era = collection.era().filter(|_| mode == odgm_shard_protocol::model::Mode::Open);
             let bytes = collection.spec.limits.bytes.map(|size| size.bytes());

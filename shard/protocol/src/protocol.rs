@@ -20,6 +20,7 @@ pub mod keys;
 pub mod limits;
 pub mod pack;
 pub mod parameters;
+pub mod past;
 pub mod refusal;
 pub mod reply;
 pub mod request;

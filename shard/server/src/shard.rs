@@ -27,6 +27,7 @@ pub mod metrics;
 mod near;
 mod order;
 mod packed_list;
+mod past;
 mod point;
 mod quota;
 mod read_ahead;
@@ -181,8 +182,13 @@ impl<R: Runtime> ObjectShard<R> {
         let (intake, queue) = Intake::new(encoder.clone(), parts.budget.clone(), metrics.clone());
         let adds_refused = Arc::default();
         let formats = Arc::new(AtomicU32::new(1));
-        let share =
-            Arc::new(ShareProposer::new(state.clone(), parts.limits.clone(), partitions, formats.clone()));
+        let share = Arc::new(ShareProposer::new(
+            state.clone(),
+            parts.limits.clone(),
+            partitions,
+            formats.clone(),
+            parts.budget.clone(),
+        ));
         let handler = Arc::new(RequestHandler::<R> {
             encoder: encoder.clone(),
             state: state.clone(),

@@ -4,6 +4,7 @@
 //! command, so all replicas that apply the same log hold the same state.
 
 pub mod census;
+mod change_row;
 mod coordination;
 #[doc(hidden)]
 pub mod counters;
@@ -22,13 +23,20 @@ mod listing;
 pub(crate) mod merge_patch;
 mod numbers;
 pub(crate) mod overlay;
+#[doc(hidden)]
+pub mod past;
+mod past_rows;
 mod plan;
 pub(crate) mod recent;
+mod references;
 pub(crate) mod requests;
 pub(crate) mod salvage;
 mod sequence;
 pub(crate) mod series;
 pub mod table;
+mod trail;
+#[doc(hidden)]
+pub mod undo;
 pub mod usage;
 pub mod view;
 mod visibility;

@@ -76,6 +76,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         } else if trimmed.take_if(|last| last.elapsed() > TRIM_FOR_AT_LEAST).is_some() {
             disk.member.shards.trim_history(&disk.member.records(), false);
         }
+        disk.budget.set_trims_history(trimmed.is_some());
         published.send_replace(policy);
     }
 }

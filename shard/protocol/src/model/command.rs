@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
 use crate::model::series::Mark;
-use crate::model::{Fence, Gate, Handoff, Settings, Share, Takeover};
+use crate::model::{Fence, Gate, Handoff, PastRule, Settings, Share, Takeover};
 use crate::object::{ObjectId, ObjectKey, Value};
 
 /// The precondition of a command on one key.
@@ -255,6 +255,8 @@ pub enum Upkeep {
     /// The collection was restored, recovered or promoted, so all keys so far are inherited. Has no effect if this era
     /// has already begun. Requires that all nodes read `ERAS`.
     BeginEra(u64),
+    /// From now on, the history also has what each change replaced. Requires that all nodes read `REPLACED_VALUES`.
+    KeepPast(PastRule),
 }
 
 /// A command as submitted by a client.

@@ -91,6 +91,7 @@ pub struct Selection {
     thinning: Option<Box<Thinning>>,
     last: Option<NonZeroU32>,
     has_payloads: bool,
+    is_of_previous: bool,
 }
 
 /// The ids or entry names from `start` up to but excluding `stop`, compared bytewise.
@@ -140,6 +141,7 @@ impl Selection {
             thinning: None,
             last: None,
             has_payloads: true,
+            is_of_previous: false,
         }
     }
 
@@ -184,6 +186,17 @@ impl Selection {
     /// Returns whether a replay includes the payloads.
     pub fn has_payloads(&self) -> bool {
         self.has_payloads
+    }
+
+    /// Asks a replay for the values that the changes replaced.
+    #[must_use]
+    pub fn of_previous(self) -> Self {
+        Selection { is_of_previous: true, ..self }
+    }
+
+    /// Returns whether a replay has the replaced values instead of the new ones.
+    pub fn is_of_previous(&self) -> bool {
+        self.is_of_previous
     }
 
     /// Returns how a list thins out the samples.

@@ -24,6 +24,16 @@ impl Default for Retain {
     }
 }
 
+/// How a partition keeps the values that its changes replace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastRule {
+    /// Changes when the data stops continuing what clients have seen, as in a restore. No state from before such a
+    /// change is readable. 0 if there was none.
+    pub lineage: u64,
+    /// Whether a replaced value may be copied to the history. Without copies, a delete needs no free space.
+    pub copies: bool,
+}
+
 /// The settings of a collection that affect its state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {

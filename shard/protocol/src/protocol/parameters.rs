@@ -150,6 +150,11 @@ impl ParameterParser {
         parse(&text).map(Some).ok_or_else(|| bad(name, &text, allowed))
     }
 
+    /// Encodes the parameters that were not consumed, and one more.
+    pub(crate) fn rest<'a>(&'a self, more: Option<(&'a str, String)>) -> String {
+        join(self.left.iter().map(|(name, value)| (name.as_str(), value.clone())).chain(more))
+    }
+
     /// Rejects any parameter that was not consumed.
     pub(crate) fn finish(self, of: &str) -> Result<(), Refusal> {
         match self.left.keys().next() {

@@ -330,6 +330,7 @@ pub fn replay(
     let timeout = parser.timeout()?;
     let incarnation = parser.parsed("incarnation", "32 hex digits", hex_16)?;
     let keys_only = parser.flag("keys")?;
+    let previous = parser.flag("previous")?;
     parser.finish("a replay")?;
     let needs_partition = from.is_some() || incarnation.is_some();
     if needs_partition && !keys.names_partition(Plane::Event, key, shard) {
@@ -343,6 +344,7 @@ pub fn replay(
         keys.check_owner(&selection, shard)?;
     }
     let selection = if keys_only { selection.without_payloads() } else { selection };
+    let selection = if previous { selection.of_previous() } else { selection };
     Ok(Some(ReplayRequest { selection, from, from_now, limit, packed, end, timeout, incarnation }))
 }
 

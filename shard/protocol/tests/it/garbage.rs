@@ -68,6 +68,7 @@ proptest! {
             let _ = keys.parse(plane, &key);
             let _ = keys.matching(plane, &shard.collection, shard.partition, &key);
         }
+        let _ = odgm_shard_protocol::protocol::past::PastRequest::split(&format!("at={parameters}"));
         let _ = request::read(&keys, Plane::Data, &shard, &key, &parameters);
         let _ = request::read(&keys, Plane::Data, &shard, "odgm/users/3/**", &parameters);
         let _ = request::replay(&keys, &shard, "odgm/@ev/users/3/**", &parameters);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
 /// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, `partition_by`, series, data without a journal, and captured samples and mirrored writes in the log |
-/// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, several runs in a level of tables, the reports of robots, eras, clock steps in the log, samples without deadlines, and the types of ROS topics |
+/// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, several runs in a level of tables, the reports of robots, eras, clock steps in the log, samples without deadlines, replaced values in the history, and the types of ROS topics |
 pub const FORMATS: u32 = ONE_JOURNAL;
 
 /// The first [`FORMATS`] with combined rows.
@@ -33,6 +33,8 @@ pub const ONE_JOURNAL: u32 = 7;
 pub(crate) const RECORDED_STEPS: u32 = 7;
 /// The first [`FORMATS`] with [`Upkeep::BeginEra`](crate::state::Upkeep::BeginEra).
 pub(crate) const ERAS: u32 = 7;
+/// The first [`FORMATS`] with [`Upkeep::KeepPast`](crate::state::Upkeep::KeepPast).
+pub(crate) const REPLACED_VALUES: u32 = 7;
 /// The first [`FORMATS`] in which a series applies its retention to every sample, and ignores their times to live.
 pub const RETAINED_SERIES: u32 = 7;
 /// The first [`FORMATS`] with the types of ROS topics in captures.

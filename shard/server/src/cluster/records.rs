@@ -230,6 +230,17 @@ impl CollectionRecord {
             .then(|| xxhash_rust::xxh3::xxh3_64(&crate::codec::encode(&(self.origin(), &self.ancestors))))
     }
 
+    /// Identifies the last restore, loss or repartition before an incarnation, or returns 0 if there was none.
+    pub fn lineage(&self, incarnation: &str) -> u64 {
+        let is_first =
+            !self.rewound && self.restore.is_none() && !self.is_volatile() && self.origin() == incarnation;
+        if is_first {
+            0
+        } else {
+            xxhash_rust::xxh3::xxh3_64(&crate::codec::encode(&(self.origin(), incarnation)))
+        }
+    }
+
     /// Returns who may write.
     pub fn role(&self) -> CollectionRole {
         self.standby.unwrap_or_default().role

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::past::PastRequest;
 use odgm_shard_protocol::protocol::request::{self, Body};
 use odgm_shard_protocol::protocol::transfer::Transfer;
 use odgm_shard_protocol::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
@@ -105,6 +106,9 @@ impl<R: Runtime> RequestHandler<R> {
                 Some(Parsed::Read { kind: ReadKind::List(_), .. }) => {
                     Err(Refusal::parameter("a batch cannot have lists"))
                 }
+                Some(Parsed::Read { kind: ReadKind::Past(_), .. }) => {
+                    Err(Refusal::parameter("a batch cannot read the past"))
+                }
                 Some(Parsed::Command(request)) if !request.wait.is_zero() => {
                     Err(Refusal::parameter("a request in a batch cannot wait: add wait=0"))
                 }
@@ -184,7 +188,8 @@ impl<R: Runtime> RequestHandler<R> {
     fn read(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
         let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
         let (transfer, parameters) = Transfer::split(&query.parameters)?;
-        let request = request::read(keys, plane, shard, query.key.as_str(), parameters)?;
+        let (past, parameters) = PastRequest::split(parameters)?;
+        let request = request::read(keys, plane, shard, query.key.as_str(), &parameters)?;
         let Some(ReadRequest { query: asked, parameters }) = request else { return Ok(None) };
         self.check_role(plane)?;
         if parameters.consistency == Some(Consistency::Linearizable)
@@ -200,6 +205,10 @@ impl<R: Runtime> RequestHandler<R> {
         let local = plane == Plane::Near || parameters.consistency == Some(Consistency::Local);
         let timeout = parameters.timeout;
         let mut kind = read_kind(asked, parameters);
+        if let Some(past) = past {
+            self.check_has_past()?;
+            kind = kind.of_past(past, plane)?;
+        }
         match (&mut kind, transfer) {
             (_, None) => {}
             (ReadKind::Point(point), Some(transfer)) if !local => point.transfer = Some(Box::new(transfer)),
@@ -250,6 +259,9 @@ impl<R: Runtime> RequestHandler<R> {
         self.check_serving()?;
         self.check_restored()?;
         self.check_incarnation(replay.incarnation)?;
+        if replay.selection.is_of_previous() {
+            self.check_has_past()?;
+        }
         let timeout = replay.timeout;
         Ok(Some(Parsed::Read { kind: ReadKind::Replay(replay), linearizable: true, timeout }))
     }

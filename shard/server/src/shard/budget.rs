@@ -49,6 +49,8 @@ pub struct Limits {
     pub is_rewound: bool,
     /// See [`CollectionRecord::era`](crate::cluster::CollectionRecord::era).
     pub era: Option<u64>,
+    /// See [`CollectionRecord::lineage`](crate::cluster::CollectionRecord::lineage).
+    pub lineage: u64,
     /// Whether the shard writes nothing to disk, and so needs no free space.
     pub is_volatile: bool,
     /// Who may write.
@@ -87,6 +89,7 @@ impl Default for Limits {
             is_restoring: false,
             is_rewound: false,
             era: None,
+            lineage: 0,
             is_volatile: false,
             role: CollectionRole::Open,
             mode: Mode::Open,
@@ -115,6 +118,8 @@ pub struct Budget {
     disk_bytes: AtomicU64,
     /// Whether a command was rejected for lack of disk space.
     lacked: AtomicBool,
+    /// Whether the history is being trimmed to free disk space.
+    pub(super) trims_history: AtomicBool,
     /// The reason reported for a rejected command.
     full: Mutex<Arc<str>>,
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
@@ -136,6 +141,7 @@ impl Budget {
             open: Arc::new(Semaphore::new(OPEN_STREAMS)),
             disk_bytes: AtomicU64::new(u64::MAX),
             lacked: AtomicBool::new(false),
+            trims_history: AtomicBool::new(false),
             full: Mutex::new("".into()),
             refusers: Mutex::default(),
             traffic: Traffic::default(),
@@ -159,6 +165,11 @@ impl Budget {
     pub fn set_disk_full(&self, full: bool) {
         let disk_bytes = if full { 0 } else { u64::MAX };
         self.set_room(disk_bytes, "the disk of the serving node is nearly full");
+    }
+
+    /// Sets whether the history is being trimmed to free disk space. While it is, no replaced value is copied to it.
+    pub fn set_trims_history(&self, trims: bool) {
+        self.trims_history.store(trims, Ordering::Relaxed);
     }
 
     /// Sets the total bytes of values that commands may add until the next call. Commands beyond that are

@@ -76,6 +76,7 @@ impl<R: Runtime> RequestHandler<R> {
             None => cursor::encode(&key),
             Some(value) => cursor::encode_hit(&value, &key),
         });
+        let next = self.pinned_cursor(list.period.as_ref(), next);
         let (shard, incarnation) = (self.encoder.shard(), self.encoder.incarnation());
         let mut end = End::new(shard, incarnation, view.revision(), page.count, next);
         let [sum, min, max] = page.totals.result();

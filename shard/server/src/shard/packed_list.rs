@@ -56,6 +56,7 @@ impl<R: Runtime> RequestHandler<R> {
         self.metrics.listed.increment(count);
         self.metrics.reads_ok(plane).increment(1);
         let (shard, next) = (self.encoder.shard(), next.as_ref().map(cursor::encode));
+        let next = self.pinned_cursor(list.period.as_ref(), next);
         let mut end = End::new(shard, self.encoder.incarnation(), view.revision(), count, next);
         end.view = held.map(|id| format!("{:032x}", u128::from_be_bytes(id)));
         // The caller may be gone.

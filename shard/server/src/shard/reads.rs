@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::protocol::Refusal;
 use odgm_shard_protocol::protocol::parameters::shown;
+use odgm_shard_protocol::protocol::{Plane, Refusal};
+use odgm_transport::session::Query;
 use openraft_rt::{Instant as _, Select2};
 
 use super::budget::Ticket;
@@ -16,7 +17,7 @@ use super::request::{AdmittedRead, ReadKind};
 use super::traffic::{Kind, Phase};
 use crate::containment::contain;
 use crate::runtime::Runtime;
-use crate::state::Horizon;
+use crate::state::{Horizon, ObjectView};
 use crate::{Error, Result};
 
 /// Interval at which a read polls whether its index is ready.
@@ -117,29 +118,14 @@ impl<R: Runtime> RequestHandler<R> {
             return Finished::default();
         };
         let mut streamed = Box::pin(R::blocking(move || {
-            let listed = matches!(kind, ReadKind::List(_)).then(|| query.key.clone());
+            let listed = matches!(kind, ReadKind::List(_) | ReadKind::Past(_)).then(|| query.key.clone());
             ticket.stopwatch.lap(Phase::Queued);
             let view = match self.view(horizon) {
                 Ok(view) => view,
                 Err(refused) => return self.refuse(plane, query, refused),
             };
             // After a panic the query has been answered.
-            let _ = contain(|| match kind {
-                ReadKind::Point(point) => self.answer_point(&view, plane, &point, query),
-                ReadKind::List(list) if list.packed => self.answer_with(plane, query, |replies| {
-                    self.stream_packed(view, plane, &list, replies, streamed_until)
-                }),
-                ReadKind::List(list) if list.tally => {
-                    self.answer_tally(&view, plane, &list, query, streamed_until)
-                }
-                ReadKind::List(list) => self.answer_with(plane, query, |replies| {
-                    self.stream_list(&view, plane, &list, replies, streamed_until)
-                }),
-                ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
-                ReadKind::Replay(replay) => self.answer_with(plane, query, |replies| {
-                    self.stream_replay(&view, &replay, replies, streamed_until)
-                }),
-            });
+            let _ = contain(|| self.answer(view, plane, kind, query, (arrived, streamed_until)));
             if let Some(key) = listed {
                 self.metrics.list_seconds.record(arrived.elapsed());
                 self.record_read(Kind::List, &key, &ticket, Phase::Applying);
@@ -150,6 +136,34 @@ impl<R: Runtime> RequestHandler<R> {
             streamed.await;
         }
         Finished::default()
+    }
+
+    /// Answers a read from a view. May block on disk I/O or on a slow caller.
+    pub(super) fn answer(
+        &self,
+        view: ObjectView,
+        plane: Plane,
+        kind: ReadKind,
+        query: Query,
+        (arrived, streamed_until): (R::Instant, R::Instant),
+    ) {
+        match kind {
+            ReadKind::Point(point) => self.answer_point(&view, plane, &point, query),
+            ReadKind::List(list) if list.packed => self.answer_with(plane, query, |replies| {
+                self.stream_packed(view, plane, &list, replies, streamed_until)
+            }),
+            ReadKind::List(list) if list.tally => {
+                self.answer_tally(&view, plane, &list, query, streamed_until)
+            }
+            ReadKind::List(list) => self.answer_with(plane, query, |replies| {
+                self.stream_list(&view, plane, &list, replies, streamed_until)
+            }),
+            ReadKind::Past(read) => self.answer_past(view, *read, query, (arrived, streamed_until)),
+            ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
+            ReadKind::Replay(replay) => self.answer_with(plane, query, |replies| {
+                self.stream_replay(&view, &replay, replies, streamed_until)
+            }),
+        }
     }
 
     /// Counts a read that ends in the phase `last`.

@@ -18,6 +18,8 @@ const CHECK_REVISIONS: u64 = 32;
 const PACK_BYTES: usize = 64 << 10;
 /// Maximum number of changes read for one pack, whether selected or not.
 const PACK_READS: usize = 4096;
+/// Size in bytes at which a page of previous values ends. The caller cannot tell their sizes from the changes.
+const PREVIOUS_BYTES: usize = 256 << 10;
 
 /// A step of a replay: its first revision, the number of changes in its reply, and the reply.
 type Step = ((u64, u64), Option<Sample>);
@@ -49,7 +51,12 @@ impl<R: Runtime> RequestHandler<R> {
                 format!("revision {} is ahead of the partition, which is at {}", from - 1, history.last);
             return Err(self.compacted(message, history.oldest));
         }
-        let changes = view.changes(from, history.last, Direction::Forward).map(|mut change| {
+        let changes: Box<dyn Iterator<Item = crate::Result<Change>> + Send> =
+            match replay.selection.is_of_previous() {
+                true => Box::new(view.replaced(from, &replay.selection).map_err(refusal::of)?),
+                false => Box::new(view.changes(from, history.last, Direction::Forward)),
+            };
+        let changes = changes.map(|mut change| {
             if let Ok(Change { kind: ChangeKind::Put(value), .. }) = &mut change
                 && !replay.selection.has_payloads()
             {
@@ -118,6 +125,8 @@ impl<R: Runtime> RequestHandler<R> {
         deadline: R::Instant,
     ) -> Result<(), Refusal> {
         let (mut count, mut next, mut next_check) = (0, end.revision + 1, 0);
+        let ends_early = replay.end && replay.selection.is_of_previous();
+        let mut bytes = 0;
         for step in steps {
             let ((revision, changes), reply) = step.map_err(refusal::of)?;
             if revision >= next_check {
@@ -130,10 +139,11 @@ impl<R: Runtime> RequestHandler<R> {
                 }
             }
             let Some(reply) = reply else { continue };
-            if replay.limit.is_some_and(|limit| count >= limit) {
+            if replay.limit.is_some_and(|limit| count >= limit || (ends_early && bytes >= PREVIOUS_BYTES)) {
                 next = revision;
                 break;
             }
+            bytes += reply.size();
             if replies.send(Ok(reply)).is_err() {
                 return Ok(()); // the caller is gone
             }

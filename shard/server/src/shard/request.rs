@@ -1,13 +1,19 @@
 //! Admitted reads and lists, each with its deadlines and its budget reservation. These types are
 //! shared by the modules that serve the requests.
 
+use std::sync::Arc;
+
 use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::past::{PastRequest, Question};
 use odgm_shard_protocol::protocol::request::HeldView;
 use odgm_shard_protocol::protocol::transfer::Transfer;
-use odgm_shard_protocol::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
+use odgm_shard_protocol::protocol::{
+    CacheRequest, DataQuery, Find, Plane, ReadParameters, Refusal, ReplayRequest,
+};
 use odgm_transport::session::Query;
 
 use super::budget::Ticket;
+use super::held_views::Period;
 use crate::runtime::Runtime;
 use crate::state::{Aggregates, Filter, Selection};
 
@@ -38,6 +44,29 @@ pub(super) enum ReadKind {
     Replay(ReplayRequest),
     /// Retained changes, newest first.
     Cache(CacheRequest),
+    /// A read of one key or a list, which concerns the past.
+    Past(Box<(PastRequest, ReadKind)>),
+}
+
+impl ReadKind {
+    /// Turns a read into one of the past, if its other parameters allow that.
+    pub(super) fn of_past(self, past: PastRequest, plane: Plane) -> Result<Self, Refusal> {
+        let is_at = matches!(past.question, Question::At(_));
+        let problem = match &self {
+            _ if plane == Plane::Near => "a near read cannot read the past",
+            ReadKind::List(list) if list.find.is_some() => {
+                "an index has only the current values: filter with where instead"
+            }
+            ReadKind::List(list) if list.tally => "tally cannot read the past",
+            ReadKind::List(list)
+                if !is_at && (list.evaluates() || list.end || list.packed || list.limit.is_some()) =>
+            {
+                "undo and undoable cannot be combined with end, limit, pack, where, count or an aggregate"
+            }
+            _ => return Ok(ReadKind::Past(Box::new((past, self)))),
+        };
+        Err(Refusal::parameter(problem))
+    }
 }
 
 /// A read of one key.
@@ -74,6 +103,8 @@ pub(super) struct ListRead {
     pub(super) tally: bool,
     /// The held view of a packed list.
     pub(super) view: Option<HeldView>,
+    /// Set while the list reads the past.
+    pub(super) period: Option<Arc<Period>>,
     /// Whether to omit payloads.
     pub(super) keys_only: bool,
     /// Whether to send only the END record, without keys.
@@ -125,6 +156,7 @@ pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKin
         packed,
         tally,
         view,
+        period: None,
         keys_only,
         count_only,
         end,

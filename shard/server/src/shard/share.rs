@@ -2,18 +2,20 @@
 //!
 //! The state machine enforces the share, so that concurrent commands cannot exceed it together. It receives
 //! the share as [`Upkeep::Upgrade`] or its predecessor [`Upkeep::Limit`], before the first command of each term
-//! and before the first command after the limits or the formats change. The era of the collection follows it.
+//! and before the first command after the limits or the formats change. The era and the rule for replaced values
+//! follow it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
+use odgm_shard_protocol::model::PastRule;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
-use super::budget::Limits;
+use super::budget::{Budget, Limits};
 use crate::Result;
-use crate::cluster::program::{BOUNDED_COMMANDS, ERAS, MARKED_LOCKS};
+use crate::cluster::program::{BOUNDED_COMMANDS, ERAS, MARKED_LOCKS, REPLACED_VALUES};
 use crate::replication::{ShardState, ShardStatus};
 use crate::state::{Command, Operation, Upkeep};
 
@@ -26,11 +28,12 @@ pub(super) struct ShareProposer {
     partitions: u32,
     /// The formats that all nodes can read.
     formats: Arc<AtomicU32>,
+    budget: Arc<Budget>,
     proposed: LastProposal,
 }
 
-/// The term, the share and the era of the last proposal. Another leader may have proposed a different share since.
-type LastProposal = Arc<Mutex<Option<(u64, Upkeep, Option<u64>)>>>;
+/// The term and the commands of the last proposal. Another leader may have proposed a different share since.
+type LastProposal = Arc<Mutex<Option<(u64, [Option<Upkeep>; 3])>>>;
 
 /// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
@@ -49,8 +52,17 @@ impl ShareProposer {
         limits: watch::Receiver<Limits>,
         partitions: u32,
         formats: Arc<AtomicU32>,
+        budget: Arc<Budget>,
     ) -> Self {
-        ShareProposer { status: state.status(), state, limits, partitions, formats, proposed: Arc::default() }
+        ShareProposer {
+            status: state.status(),
+            state,
+            limits,
+            partitions,
+            formats,
+            budget,
+            proposed: Arc::default(),
+        }
     }
 
     /// Returns whether all nodes can apply the command, so that the state machine enforces the share.
@@ -68,6 +80,14 @@ impl ShareProposer {
         self.limits.borrow().era.filter(|_| self.formats.load(Ordering::Relaxed) >= ERAS)
     }
 
+    /// Returns the rule for replaced values, if this kind of replica and all nodes can keep them.
+    pub(super) fn past_rule(&self) -> Option<PastRule> {
+        let is_kept =
+            self.formats.load(Ordering::Relaxed) >= REPLACED_VALUES && self.state.capabilities().linearizable;
+        let copies = !self.budget.trims_history.load(Ordering::Relaxed);
+        is_kept.then(|| PastRule { lineage: self.limits.borrow().lineage, copies })
+    }
+
     /// Proposes the share unless it was already proposed. Commands proposed after this call are checked
     /// against it.
     pub(super) fn propose(&self) -> Option<BoxFuture<'static, Result<()>>> {
@@ -80,8 +100,9 @@ impl ShareProposer {
         };
         let upkeep =
             if self.upgrades() { Upkeep::Upgrade { share, timed_tokens } } else { Upkeep::Limit(share) };
-        let era = self.era();
-        let wanted = Some((self.status.borrow().term, upkeep.clone(), era));
+        let commands =
+            [Some(upkeep), self.era().map(Upkeep::BeginEra), self.past_rule().map(Upkeep::KeepPast)];
+        let wanted = Some((self.status.borrow().term, commands.clone()));
         // Hold the lock until the command is queued, so that no other command overtakes it.
         let mut proposed = self.proposed.lock().unpoisoned();
         if *proposed == wanted {
@@ -89,14 +110,12 @@ impl ShareProposer {
         }
         *proposed = wanted;
         let write = |upkeep| self.state.write(Command { rid: None, operation: Operation::Upkeep(upkeep) });
-        let outcome = write(upkeep);
-        let begun = era.map(Upkeep::BeginEra).map(write);
+        let outcomes = Vec::from_iter(commands.into_iter().flatten().map(write));
         drop(proposed);
         let mut unconfirmed = Unconfirmed(Some(self.proposed.clone()));
         Some(Box::pin(async move {
-            outcome.await?;
-            if let Some(begun) = begun {
-                begun.await?;
+            for outcome in outcomes {
+                outcome.await?;
             }
             unconfirmed.confirm();
             Ok(())

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use odgm_shard_protocol::model::PastRule;
 use openraft_rt::Instant as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +68,8 @@ pub(super) struct UpkeepTask {
     views: Arc<HeldViews>,
     /// The formats whose rules the state is known to follow.
     followed_formats: u32,
+    /// The rule for replaced values that needs no proposal.
+    past_rule: Option<PastRule>,
     /// [`EventManager::changes`] when the state was last seen empty.
     empty_at: Option<u64>,
     /// [`EventManager::changes`] when the state was last seen without unfinished deletions.
@@ -115,6 +118,7 @@ impl UpkeepTask {
             share: handler.share.clone(),
             views: handler.views.clone(),
             followed_formats: 0,
+            past_rule: None,
             empty_at: None,
             no_deletions_at: None,
             is_removing: false,
@@ -139,6 +143,7 @@ impl UpkeepTask {
             // Other replicas ran the upkeep in the meantime, so the cached state may be outdated.
             (self.configured, self.recorded) = (None, 0);
             (self.empty_at, self.no_deletions_at) = (None, None);
+            self.past_rule = None;
             self.expiry.restart();
             self.samples.restart();
             let (mut tick, mut changed) = (0_u64, (0, 0));
@@ -196,6 +201,7 @@ impl UpkeepTask {
     async fn tick<R: Runtime>(&mut self, tick: u64) -> Result<()> {
         self.configure::<R>().await?;
         self.limit::<R>().await?;
+        self.keep_past::<R>().await?;
         let has_more_samples = self.samples.run::<R>(self.events.changes(), TICK).await?;
         if self.serves() {
             self.expiry.run::<R>().await?;
@@ -270,6 +276,22 @@ impl UpkeepTask {
                     proposal.await?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Applies a new rule for replaced values at once. The next command may be the one that has to be undone.
+    async fn keep_past<R: Runtime>(&mut self) -> Result<()> {
+        let Some(wanted) = self.share.past_rule().filter(|rule| self.past_rule != Some(*rule)) else {
+            return Ok(());
+        };
+        let (applied, revision) =
+            self.replica.read::<R, _>(|view| Ok((view.past_rule()?, view.revision()))).await?;
+        // An unused partition keeps hibernating.
+        if applied == Some(wanted) || (revision == 0 && wanted.lineage == 0) {
+            self.past_rule = Some(wanted);
+        } else if let Some(proposal) = self.share.propose() {
+            proposal.await?;
         }
         Ok(())
     }

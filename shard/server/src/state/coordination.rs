@@ -4,6 +4,7 @@
 //! | key | value |
 //! |---|---|
 //! | `cs` | version byte 2, then bincode of [`Coordination`] |
+//! | `cd` object | the own value of an object that is being deleted, see `trail` |
 //! | `cl` object | version byte 2, then bincode of the ids of the lock's waiters, first come first |
 //! | `cw` object `00` waiter id (16, big-endian) | version byte 2, then bincode of a [`Waiter`] |
 //! | `cu` first revision (8, big-endian) object | empty: the object is unclaimed. After a repartition, objects may share a first revision |

@@ -2,7 +2,7 @@
 //! bounds of the history and of the remembered outcomes.
 
 use bytes::Bytes;
-use odgm_shard_protocol::model::Fence;
+use odgm_shard_protocol::model::{Fence, PastRule};
 use odgm_storage::data::{DataView, Keyspace};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ const LIMITED: u8 = 4;
 const GATED: u8 = 5;
 /// The first byte of the counters of a partition that is [`Upgraded`].
 const UPGRADED: u8 = 6;
+/// The first byte of the counters of a partition that has a [`KeptPast`]. That and the reach of the open block precede
+/// a row of one of the other formats.
+const WITH_PAST: u8 = 7;
 
 /// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
 pub type Position = odgm_storage::log::LogPosition;
@@ -110,7 +113,7 @@ impl Mirrored {
 }
 
 /// Consecutive changes whose size and age are tracked together, and which are dropped together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Block {
     pub(super) first: u64,
     /// One past the last revision of the block.
@@ -119,6 +122,30 @@ pub(crate) struct Block {
     /// Commit times, NTP64.
     pub(super) first_time: u64,
     pub(super) last_time: u64,
+    /// Stored after the other fields, if the block has [references](super::references).
+    #[serde(skip)]
+    pub(super) reach: Option<Reach>,
+    /// The size of the earlier blocks, from an arbitrary origin. Only the writer sets it, in closed blocks.
+    #[serde(skip)]
+    pub(super) offset: u64,
+}
+
+/// The earlier changes that hold values which those of a block have replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reach {
+    pub(super) first: u64,
+    /// The size of the changes from `first` to the start of the block.
+    pub(super) bytes: u64,
+}
+
+/// The state of a history that has what its changes replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeptPast {
+    pub(super) rule: PastRule,
+    /// Only the states after this time are known, NTP64. 0 means all.
+    pub(super) since: u64,
+    /// The oldest revision to which a retained change refers.
+    pub(super) needed: Option<u64>,
 }
 
 /// The bounds of the history, stored in the counters.
@@ -137,6 +164,9 @@ pub(crate) struct Bounds {
     /// No change that was dropped has a later commit time. Stored and valid only in an [`Upgraded`] partition.
     #[serde(skip)]
     pub(super) dropped_until: u64,
+    /// `None` before the first [`Upkeep::KeepPast`](crate::state::Upkeep::KeepPast).
+    #[serde(skip)]
+    pub(super) past: Option<KeptPast>,
 }
 
 impl Bounds {
@@ -150,18 +180,26 @@ impl Bounds {
             open: None,
             published: counters.revision,
             dropped_until,
+            past: counters.history.past.map(|past| KeptPast { needed: None, ..past }),
         }
     }
 
     /// Returns the revision below which rows are to be removed.
     pub(super) fn gone(&self) -> u64 {
-        self.start.min(self.end)
+        self.start.min(self.end).min(self.past.and_then(|past| past.needed).unwrap_or(u64::MAX))
+    }
+
+    /// Makes the states up to a time unreadable.
+    pub(super) fn forget_past_until(&mut self, time: u64) {
+        if let Some(past) = &mut self.past {
+            past.since = past.since.max(time);
+        }
     }
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0, dropped_until: 0 }
+        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0, dropped_until: 0, past: None }
     }
 }
 
@@ -171,6 +209,12 @@ pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
 }
 
 pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
+    let row = encode_without_past(counters);
+    let Bounds { past: Some(past), open, .. } = counters.history else { return row };
+    codec::encode_versioned_before(WITH_PAST, &(past, open.and_then(|open| open.reach)), &row).into()
+}
+
+fn encode_without_past(counters: &Counters) -> Bytes {
     let combines_rows = counters.format == RowFormat::Combined;
     if let Some(upgraded) = counters.upgraded {
         let Counters { limits, gate, history, .. } = counters;
@@ -195,6 +239,16 @@ pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
 }
 
 pub fn decode_counters(row: &[u8]) -> Result<Counters> {
+    let Some(((past, reach), used)) = row.strip_prefix(&[WITH_PAST]).and_then(codec::decode_prefix) else {
+        return decode_without_past(row);
+    };
+    let mut counters = decode_without_past(&row[1 + used..])?;
+    counters.history.past = Some(past);
+    counters.history.open = counters.history.open.map(|open| Block { reach, ..open });
+    Ok(counters)
+}
+
+fn decode_without_past(row: &[u8]) -> Result<Counters> {
     let format = |combines_rows| if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
     if let Some((counters, combines_rows, limits, gate, upgraded, dropped_until)) =
         codec::decode_versioned(UPGRADED, row)

@@ -19,7 +19,7 @@ use crate::{Error, Result};
 const PREFIX: &[u8] = b"deletion/";
 
 /// The remaining work of an object's delete.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Deletion {
     /// The partition's last commit time before the delete, NTP64.
     pub(crate) time: u64,
@@ -83,6 +83,11 @@ pub(crate) fn key(object: &ObjectId) -> Bytes {
     [PREFIX, object.as_str().as_bytes()].concat().into()
 }
 
+/// The inverse of [`key`].
+pub(super) fn object_of(key: &[u8]) -> Option<ObjectId> {
+    ObjectId::parse(std::str::from_utf8(key.strip_prefix(PREFIX)?).ok()?).ok()
+}
+
 pub(crate) fn read(view: &dyn DataView, object: &ObjectId) -> Result<Option<Deletion>> {
     let row = view.get(Keyspace::Meta, &key(object))?;
     row.map(|row| layout::decode_record("deletion", &row)).transpose()
@@ -97,8 +102,6 @@ pub(crate) fn objects_after<'a>(
     let to = layout::prefix_end(PREFIX).map_or(Bound::Unbounded, Bound::Excluded);
     view.scan(Keyspace::Meta, from, to, Direction::Forward).map(|row| {
         let (key, _) = row?;
-        let id = key.strip_prefix(PREFIX).and_then(|id| std::str::from_utf8(id).ok());
-        let object = id.and_then(|id| ObjectId::parse(id).ok());
-        object.ok_or_else(|| Error::Internal(format!("damaged row key {}", key.escape_ascii())))
+        object_of(&key).ok_or_else(|| Error::Internal(format!("damaged row key {}", key.escape_ascii())))
     })
 }

@@ -14,9 +14,9 @@ use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::{DataView, Direction, Keyspace, RESERVED_PREFIX_END};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::change_row::{self, ChangeRow};
 use super::coordination::ALL_ROWS;
 use super::counters::{Bounds, Counters, encode_counters, read_counters};
-use super::history;
 use super::index::read_settings;
 use super::layout::{self, HeadRow, Row, RowFormat};
 use crate::state::{ChangeKind, Position};
@@ -146,8 +146,8 @@ impl Digester {
         if from > self.counters.revision {
             return Ok(Cursor::End);
         }
-        for change in history::changes(self.view.as_ref(), from, self.counters.revision, Direction::Forward) {
-            let change = change?;
+        for row in change_row::read(self.view.as_ref(), from, self.counters.revision, Direction::Forward) {
+            let ChangeRow { change, before, copy } = row?;
             let (put, payload): (_, &[u8]) = match &change.kind {
                 ChangeKind::Put(value) => (Some((&value.encoding, &value.attachment)), &value.payload),
                 ChangeKind::Delete => (None, &[]),
@@ -155,6 +155,9 @@ impl Digester {
             let numbers = (change.revision, change.created_revision, change.version);
             let header = (&change.key, numbers, change.expires_unix_ms, change.time, put);
             self.hasher.record(&codec::encode_versioned(0, &header), payload);
+            if let Some(before) = before {
+                self.hasher.record(&codec::encode(&before), &copy);
+            }
             if self.hasher.is_step_complete() {
                 return Ok(change.revision.checked_add(1).map_or(Cursor::End, Cursor::History));
             }

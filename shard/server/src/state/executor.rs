@@ -7,6 +7,7 @@ mod holds;
 mod keys;
 mod lock;
 mod mirror;
+mod notes;
 mod removal;
 mod rewrite;
 mod transaction;

@@ -2,8 +2,8 @@
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
-//! | `History` | revision (8, big-endian) | version byte, bincode of the change without its revision and payload, then the payload |
-//! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`] |
+//! | `History` | revision (8, big-endian) | see [`change_row`] |
+//! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`], then of its reach if it has one |
 //!
 //! The changes form a [sequence](super::sequence), so the rows to remove are known without a read. Size and
 //! age are tracked per block of consecutive changes; the newest block is part of the counters. When a change
@@ -15,29 +15,29 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
-use serde::{Deserialize, Serialize};
 
+use super::change_row::{self, BLOCK_CHANGES, CHANGES};
 use super::counters::{Block, Bounds, Counters};
 use super::layout;
-use super::sequence::{Sequence, SequenceWriter};
-use crate::Result;
+use super::overlay::Overlay;
+use super::references::{References, Tip};
+use super::sequence::SequenceWriter;
+use super::trail::Note;
 use crate::ntp::{ntp64_ms, unix_ms};
-use crate::state::{Change, ChangeKind, Retain};
+use crate::state::{Change, Retain};
+use crate::{Result, codec};
 
 /// Rows that a command removes, in addition to two for each row that it adds.
 const REMOVE_PER_COMMAND: u64 = 2;
 /// Rows that a sweep command removes.
 pub(crate) const REMOVE_PER_SWEEP: u64 = 5_000;
 /// Upper limits at which a block is closed.
-const BLOCK_CHANGES: u64 = 256;
 const BLOCK_BYTES: u64 = 64 << 10;
 const BLOCK_AGE_MS: u64 = 1_000;
 /// A block is limited to `1 / BLOCKS` of the retention limits.
 const BLOCKS: u64 = 16;
 
-const CHANGES: Sequence = Sequence { keyspace: Keyspace::History, prefix: b"" };
 const BLOCK_PREFIX: &[u8] = b"block/";
 
 /// Writes the history.
@@ -47,16 +47,20 @@ pub(crate) struct History {
     /// The closed blocks, mirroring their rows.
     blocks: VecDeque<Block>,
     bytes: u64,
+    references: References,
 }
 
 impl History {
     /// Loads the blocks from a view.
     pub(crate) fn load(view: &dyn DataView) -> Result<Self> {
-        let mut loaded = History { rows: SequenceWriter::new(CHANGES), blocks: VecDeque::new(), bytes: 0 };
+        let mut loaded = History {
+            rows: SequenceWriter::new(CHANGES),
+            blocks: VecDeque::new(),
+            bytes: 0,
+            references: References::default(),
+        };
         for row in blocks(view) {
-            let block = row?;
-            loaded.bytes += block.bytes;
-            loaded.blocks.push_back(block);
+            loaded.push(row?);
         }
         Ok(loaded)
     }
@@ -65,28 +69,32 @@ impl History {
     /// rows in addition to those that every command removes.
     pub(crate) fn update(
         &mut self,
-        batch: &mut WriteBatch,
+        overlay: &mut Overlay<'_>,
         counters: &mut Counters,
         changes: &[Change],
         retain: Option<&Retain>,
         sweep: u64,
-    ) {
+    ) -> Result<()> {
+        let mut notes = std::mem::take(&mut overlay.trail.notes);
         match counters.retention(retain) {
             Some(retain) => {
                 for change in changes.iter().filter(|change| change.revision > 0) {
-                    self.append(batch, counters, change, retain);
+                    self.append(overlay, counters, change, &notes, retain)?;
                 }
-                self.trim(batch, counters, retain);
+                self.trim(overlay.derived(), counters, retain);
             }
-            None => self.clear(batch, counters),
+            None => self.clear(overlay.derived(), counters),
         }
+        notes.clear();
+        overlay.trail.notes = notes;
         let bounds = &mut counters.history;
         let most = sweep + REMOVE_PER_COMMAND * (1 + changes.len() as u64);
         let upto = bounds.gone().min(bounds.removed.saturating_add(most));
         for revision in bounds.removed..upto {
-            self.rows.remove(batch, revision);
+            self.rows.remove(overlay.derived(), revision);
         }
         bounds.removed = upto.max(bounds.removed);
+        Ok(())
     }
 
     /// Flushes all pending changes to the batch.
@@ -94,10 +102,15 @@ impl History {
         self.rows.end_row(batch);
     }
 
-    fn append(&mut self, batch: &mut WriteBatch, counters: &mut Counters, change: &Change, retain: &Retain) {
-        let row = encode(change);
-        let (revision, bytes, time) = (change.revision, row.len() as u64 + 8, change.time);
-        self.rows.push(batch, counters.format, revision, row);
+    fn append(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        counters: &mut Counters,
+        change: &Change,
+        notes: &[Note],
+        retain: &Retain,
+    ) -> Result<()> {
+        let (revision, time) = (change.revision, change.time);
         let bounds = &mut counters.history;
         if bounds.removed >= bounds.end {
             // No earlier rows exist, for example after a period with history disabled.
@@ -106,25 +119,41 @@ impl History {
         bounds.end = revision + 1;
         let age = ntp64_ms(BLOCK_AGE_MS.min(retain.age_ms / BLOCKS));
         if let Some(open) = bounds.open.take_if(|open| time - open.first_time >= age) {
-            self.close(batch, open);
+            self.close(overlay.derived(), open);
         }
-        let fresh = Block { first: revision, end: revision, bytes: 0, first_time: time, last_time: time };
+        let fresh = Block { first: revision, end: revision, first_time: time, ..Block::default() };
         let mut block = bounds.open.take().unwrap_or(fresh);
+        let mut tip = Tip { closed: &self.blocks, open: &mut block, bounds, retain };
+        let noted = notes.binary_search_by_key(&revision, |note| note.revision).ok();
+        let before =
+            noted.map(|at| tip.before(overlay, change, &notes[at], notes[0].revision)).transpose()?;
+        let (row, batch) = (change_row::encode(change, before), overlay.derived());
+        let bytes = row.len() as u64 + 8;
+        self.rows.push(batch, counters.format, revision, row);
         block.end = revision + 1;
         block.bytes += bytes;
         block.last_time = time;
         let most = BLOCK_BYTES.min(retain.bytes / BLOCKS);
-        if block.end - block.first >= BLOCK_CHANGES || block.bytes >= most {
+        let changes = bounds.past.map_or(BLOCK_CHANGES, |_| BLOCK_CHANGES.min(retain.count / BLOCKS));
+        if block.end - block.first >= changes || block.bytes >= most {
             self.close(batch, block);
         } else {
             bounds.open = Some(block);
         }
+        Ok(())
     }
 
     fn close(&mut self, batch: &mut WriteBatch, block: Block) {
-        batch.put(Keyspace::Meta, block_key(block.first), layout::encode_record(&block));
+        let reach = block.reach.as_ref().map(codec::encode).unwrap_or_default();
+        batch.put(Keyspace::Meta, block_key(block.first), layout::encode_with_payload(&block, &reach));
+        self.push(block);
+    }
+
+    fn push(&mut self, block: Block) {
+        let offset = self.blocks.back().map_or(0, |last| last.offset + last.bytes);
         self.bytes += block.bytes;
-        self.blocks.push_back(block);
+        self.blocks.push_back(Block { offset, ..block });
+        self.references.add(block);
     }
 
     fn trim(&mut self, batch: &mut WriteBatch, counters: &mut Counters, retain: &Retain) {
@@ -154,6 +183,7 @@ impl History {
             bounds.dropped_until = cut.last_time;
         }
         bounds.start = start;
+        self.references.release(bounds, retain);
     }
 
     fn pop(&mut self, batch: &mut WriteBatch) {
@@ -171,6 +201,7 @@ impl History {
         bounds.open = None;
         bounds.start = counters.revision + 1;
         bounds.dropped_until = counters.commit_time;
+        self.references.release(bounds, &Retain::default());
     }
 }
 
@@ -207,19 +238,6 @@ pub(crate) fn bounds(
     })
 }
 
-/// Iterates lazily over the changes with revisions in `from..=to`.
-pub(crate) fn changes(
-    view: &dyn DataView,
-    from: u64,
-    to: u64,
-    direction: Direction,
-) -> impl Iterator<Item = Result<Change>> + Send + '_ {
-    CHANGES.read(view, from..=to, direction).map(|found| {
-        let (revision, record) = found?;
-        decode(revision, &record)
-    })
-}
-
 fn block_key(first: u64) -> Bytes {
     [BLOCK_PREFIX, &first.to_be_bytes()].concat().into()
 }
@@ -227,52 +245,8 @@ fn block_key(first: u64) -> Bytes {
 fn blocks(view: &dyn DataView) -> impl Iterator<Item = Result<Block>> + '_ {
     let (from, to) = (block_key(0), block_key(u64::MAX));
     let rows = view.scan(Keyspace::Meta, Bound::Included(from), Bound::Included(to), Direction::Forward);
-    rows.map(|row| layout::decode_record("history block", &row?.1))
-}
-
-/// A change without its revision (stored in the key) and its payload (stored at the end of the row).
-#[derive(Serialize, Deserialize)]
-struct Header<K, T, A> {
-    key: K,
-    created_revision: u64,
-    version: u64,
-    expires_unix_ms: u64,
-    time: u64,
-    /// Encoding and attachment of a put; `None` is a delete.
-    put: Option<(T, Option<A>)>,
-}
-
-fn encode(change: &Change) -> Bytes {
-    let (put, payload): (_, &[u8]) = match &change.kind {
-        ChangeKind::Put(value) => (Some((&value.encoding, value.attachment.as_ref())), &value.payload),
-        ChangeKind::Delete => (None, &[]),
-    };
-    let header = Header {
-        key: &change.key,
-        created_revision: change.created_revision,
-        version: change.version,
-        expires_unix_ms: change.expires_unix_ms,
-        time: change.time,
-        put,
-    };
-    layout::encode_with_payload(&header, payload)
-}
-
-fn decode(revision: u64, row: &Bytes) -> Result<Change> {
-    let (header, payload): (Header<ObjectKey, String, Bytes>, Bytes) =
-        layout::decode_with_payload("change", row)?;
-    let kind = match header.put {
-        Some((encoding, attachment)) => ChangeKind::Put(Value { payload, encoding, attachment }),
-        None => ChangeKind::Delete,
-    };
-    Ok(Change {
-        key: header.key,
-        revision,
-        created_revision: header.created_revision,
-        version: header.version,
-        expires_unix_ms: header.expires_unix_ms,
-        time: header.time,
-        kind,
-        origin: Default::default(),
+    rows.map(|row| {
+        let (block, reach) = layout::decode_with_payload::<Block>("history block", &row?.1)?;
+        Ok(Block { reach: codec::decode(&reach), ..block })
     })
 }

@@ -14,6 +14,7 @@ use super::counters::Counters;
 use super::deletion::{self, Deletion, RemovalBudget};
 use super::layout::{self, Head, RowFormat, Stored, Summary, read_head_row, read_value};
 use super::recent::{RecentHeads, StoredHead};
+use super::trail::Trail;
 use crate::Result;
 
 /// The current state of an object's head.
@@ -54,6 +55,7 @@ pub(crate) struct Overlay<'a> {
     pub(crate) leaves_entries: bool,
     /// Bytes of existing values that the current log entry has rewritten.
     pub(crate) rewritten_bytes: u64,
+    pub(super) trail: Trail,
     /// The changed rows of locks and work queues.
     index_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Rows derived from the other rows, in the order in which they were changed.
@@ -67,6 +69,8 @@ struct Undos {
     rows: Vec<Undo>,
     /// The number of derived rows when the transaction began.
     derived: usize,
+    /// The same for the notes of the trail.
+    notes: usize,
 }
 
 impl<'a> Overlay<'a> {
@@ -83,6 +87,7 @@ impl<'a> Overlay<'a> {
             removal_budget: None,
             leaves_entries: false,
             rewritten_bytes: 0,
+            trail: Trail::default(),
             index_rows: BTreeMap::new(),
             derived: WriteBatch::default(),
             undo: None,
@@ -167,6 +172,11 @@ impl<'a> Overlay<'a> {
         Ok(self.last_read.as_ref().and_then(|(_, record)| record.as_ref()))
     }
 
+    /// Returns the value of a key if it was set in this overlay.
+    pub(super) fn changed_value(&self, key: &ObjectKey) -> Option<&Stored> {
+        self.values.get(key)?.as_ref()
+    }
+
     /// Sets a value. An object's own value must be set together with [`Overlay::set_head`].
     pub(crate) fn set_value(&mut self, key: &ObjectKey, record: Option<Stored>) {
         let before = self.values.insert(key.clone(), record);
@@ -214,7 +224,11 @@ impl<'a> Overlay<'a> {
 
     /// Begins a transaction: later changes can be rolled back.
     pub(crate) fn begin(&mut self) {
-        self.undo = Some(Undos { rows: Vec::new(), derived: self.derived.operations.len() });
+        self.undo = Some(Undos {
+            rows: Vec::new(),
+            derived: self.derived.operations.len(),
+            notes: self.trail.notes.len(),
+        });
     }
 
     /// Keeps the changes made since `begin`.
@@ -226,6 +240,7 @@ impl<'a> Overlay<'a> {
     pub(crate) fn roll_back(&mut self) {
         let Some(undos) = self.undo.take() else { return };
         self.derived.operations.truncate(undos.derived);
+        self.trail.notes.truncate(undos.notes);
         for undo in undos.rows.into_iter().rev() {
             match undo {
                 Undo::Head(object, before) => {

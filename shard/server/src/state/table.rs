@@ -273,6 +273,7 @@ fn run(
                 counters.log_time = counters.log_time.max(batch.time);
                 let mut outcomes = Vec::with_capacity(batch.commands.len());
                 (overlay.removal_budget, overlay.rewritten_bytes) = (None, 0);
+                (overlay.trail.copied_bytes, overlay.trail.parked_bytes) = (0, 0);
                 for command in batch.commands {
                     overlay.limit_removals(counters);
                     let sweep = match command.operation {
@@ -285,11 +286,12 @@ fn run(
                     let now_ms = unix_ms(counters.log_time);
                     let mut executor = Executor { overlay, counters, settings, changes, now_ms };
                     outcomes.push(requests.run(&mut executor, command, batch.rid_window_ms)?);
-                    let (batch, retain) = (overlay.derived(), settings.history.as_ref());
-                    let retain = retain.filter(|_| !is_load || applied.changes.len() == before);
-                    history.update(batch, counters, &applied.changes[before..], retain, sweep);
+                    let retain =
+                        settings.history.as_ref().filter(|_| !is_load || applied.changes.len() == before);
+                    history.update(overlay, counters, &applied.changes[before..], retain, sweep)?;
                 }
-                rewritten_bytes += overlay.rewritten_bytes;
+                rewritten_bytes +=
+                    overlay.rewritten_bytes + overlay.trail.copied_bytes + overlay.trail.parked_bytes;
                 // End the rows after each log entry, so that all replicas have the same rows.
                 requests.end_row(overlay.derived());
                 history.end_row(overlay.derived());

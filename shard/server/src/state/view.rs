@@ -13,7 +13,7 @@ use super::index::{self, Found, IndexQuery, Progress, read_settings};
 use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
-use super::{coordination, expiry, plan, requests, usage};
+use super::{change_row, coordination, expiry, plan, requests, usage};
 use crate::state::{Change, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
@@ -60,6 +60,12 @@ impl ObjectView {
         let gate = counters.as_ref().map(|counters| counters.gate).unwrap_or_default();
         let revision = counters.map(|counters| counters.revision);
         ObjectView { view, revision, gate, visibility: Visibility { has_deletions, ..Visibility::default() } }
+    }
+
+    /// Wraps the rows of an earlier revision, which have no counters.
+    pub(super) fn of_rows(view: Box<dyn DataView>, revision: u64) -> Self {
+        let visibility = Visibility { has_deletions: true, ..Visibility::default() };
+        ObjectView { view, revision: Ok(revision), gate: Gate::default(), visibility }
     }
 
     /// Returns this view with the keys hidden that have expired at `horizon` but are not yet deleted.
@@ -336,7 +342,7 @@ impl ObjectView {
         to: u64,
         direction: Direction,
     ) -> impl Iterator<Item = Result<Change>> + Send + '_ {
-        history::changes(self.view.as_ref(), from, to, direction)
+        change_row::read(self.view.as_ref(), from, to, direction).map(|row| Ok(row?.change))
     }
 
     /// Iterates lazily over the selected keys after `after`, in key order: objects by id, each with its own

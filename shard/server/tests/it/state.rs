@@ -14,6 +14,7 @@ mod locks;
 mod merge;
 mod mirror;
 mod model;
+mod past;
 mod requests;
 mod rows;
 mod table;

@@ -91,9 +91,8 @@ impl<'a> Edit<'a> {
     /// Appends the changes from index `first` onward to the history.
     fn record(&mut self, first: usize, sweep: u64) -> Result<()> {
         self.forget_numbers(first)?;
-        let (batch, retain) = (self.overlay.derived(), self.settings.history.as_ref());
-        self.history.update(batch, &mut self.counters, &self.changes[first..], retain, sweep);
-        Ok(())
+        let retain = self.settings.history.as_ref();
+        self.history.update(&mut self.overlay, &mut self.counters, &self.changes[first..], retain, sweep)
     }
 
     fn item(&self, slot: &Bytes) -> Result<Option<Item>> {

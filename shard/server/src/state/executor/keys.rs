@@ -16,6 +16,7 @@ impl Executor<'_, '_> {
         self.settle_deletion(&key)?;
         let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
         let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
+        self.note_replaced(&key, replaced)?;
         let (_, time) = self.next();
         let before = self.overlay.head(&key.object)?;
         if !is_new {
@@ -48,6 +49,7 @@ impl Executor<'_, '_> {
         self.end_hold(&key)?;
         let removed = self.overlay.summary(&key)?;
         let deadline = removed.map_or(0, |value| value.expires_unix_ms);
+        self.note_replaced(&key, removed)?;
         let (_, time) = self.next();
         let mut head = next_head(self.overlay.head(&key.object)?, self.counters);
         match key.entry {

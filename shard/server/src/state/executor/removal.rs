@@ -28,6 +28,7 @@ impl Executor<'_, '_> {
         if head.has_value {
             let own = ObjectKey { object: object.clone(), entry: None };
             let summary = self.overlay.summary(&own)?;
+            self.park(&own)?;
             self.discard(&own, summary)?;
         }
         self.overlay.set_head(object, None, self.counters.format)?;
@@ -43,7 +44,13 @@ impl Executor<'_, '_> {
             owes_value_event: head.has_value,
             is_in_head: false,
         };
-        self.remove_next(object, deletion, budget)
+        let first = self.overlay.trail.notes.len();
+        let last = self.remove_next(object, deletion, budget)?;
+        // The removal of the head belongs to the first change.
+        if let Some(note) = self.overlay.trail.notes.get_mut(first) {
+            note.head = Some(head);
+        }
+        Ok(last)
     }
 
     /// Advances the first unfinished deletions by one step.
@@ -65,7 +72,7 @@ impl Executor<'_, '_> {
     pub(super) fn settle_deletion(&mut self, key: &ObjectKey) -> Result<()> {
         self.remove_if_deleted(key)?;
         if let Some(mut deletion) = self.overlay.deletion(&key.object)?
-            && self.announce_value(&key.object, &mut deletion).is_some()
+            && self.announce_value(&key.object, &mut deletion)?.is_some()
         {
             self.store_deletion(&key.object, Some(deletion))?;
         }
@@ -79,6 +86,7 @@ impl Executor<'_, '_> {
             && let Some(summary) = self.overlay.row(key)?.map(Stored::summary)
             && deletion.has_detached(summary.time)
         {
+            self.note_replaced(key, Some(summary))?;
             self.discard(key, Some(summary))?;
             self.announce(key.clone(), &mut deletion);
             self.store_deletion(&key.object, Some(deletion))?;
@@ -97,12 +105,13 @@ impl Executor<'_, '_> {
         for (key, summary) in rows {
             deletion.after.clone_from(&key.entry);
             if deletion.covers(summary.time) {
+                self.note_replaced(&key, Some(summary))?;
                 self.discard(&key, Some(summary))?;
                 last = Some(self.announce(key, &mut deletion));
             }
         }
         if is_last {
-            last = self.announce_value(object, &mut deletion).or(last);
+            last = self.announce_value(object, &mut deletion)?.or(last);
         }
         self.store_deletion(object, (!is_last).then_some(deletion))?;
         Ok(last)
@@ -119,9 +128,13 @@ impl Executor<'_, '_> {
         Ok(())
     }
 
-    fn announce_value(&mut self, object: &ObjectId, deletion: &mut Deletion) -> Option<Done> {
-        let is_owed = std::mem::take(&mut deletion.owes_value_event);
-        is_owed.then(|| self.announce(ObjectKey { object: object.clone(), entry: None }, deletion))
+    fn announce_value(&mut self, object: &ObjectId, deletion: &mut Deletion) -> Result<Option<Done>> {
+        if !std::mem::take(&mut deletion.owes_value_event) {
+            return Ok(None);
+        }
+        let own = ObjectKey { object: object.clone(), entry: None };
+        self.note_parked(&own)?;
+        Ok(Some(self.announce(own, deletion)))
     }
 
     /// Emits the delete event for a key of the deleted object.

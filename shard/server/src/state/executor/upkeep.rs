@@ -1,13 +1,15 @@
 //! Runs the maintenance commands that a replica proposes.
 
+use odgm_shard_protocol::model::PastRule;
 use odgm_storage::data::Keyspace;
 
 use super::{Executor, Tried};
 use crate::ntp::unix_ms;
-use crate::state::counters::Upgraded;
+use crate::state::counters::{KeptPast, Upgraded};
 use crate::state::expiry::{ClockStep, STEPS_ROW};
 use crate::state::layout::{self, RowFormat};
 use crate::state::numbers::Numbers;
+use crate::state::trail::Noted;
 use crate::state::{Done, Due, Mode, Upkeep};
 
 impl Executor<'_, '_> {
@@ -37,6 +39,7 @@ impl Executor<'_, '_> {
                 self.overlay.set_index_row(STEPS_ROW, Some(layout::encode_record(&steps)));
             }
             Upkeep::BeginEra(era) => crate::state::era::begin(self.overlay, era, self.counters.commit_time)?,
+            Upkeep::KeepPast(rule) => self.keep_past(rule),
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
                 if !self.settings.is_settled() {
@@ -46,6 +49,9 @@ impl Executor<'_, '_> {
             }
             Upkeep::Gate(gate) => {
                 if gate.supersedes(&self.counters.gate) {
+                    if self.counters.gate.mode == Mode::Filling {
+                        self.counters.history.forget_past_until(self.counters.log_time);
+                    }
                     self.counters.gate = gate;
                 }
             }
@@ -56,6 +62,8 @@ impl Executor<'_, '_> {
                 for key in keys {
                     self.delete(key)?;
                 }
+                // Copies would write each sample once more, and displace the changes that a mirror needs.
+                self.overlay.trail.notes.iter_mut().for_each(|note| note.value = Noted::Lost);
             }
             Upkeep::KeepSamples(marks) => {
                 for (key, mark) in marks {
@@ -92,6 +100,20 @@ impl Executor<'_, '_> {
         let has_rows = self.counters.revision > 0 && !self.settings.indexes.is_empty();
         self.settings.numbers = if has_rows { Numbers::Converting(None) } else { Numbers::Exact };
         self.store_settings();
+    }
+
+    fn keep_past(&mut self, rule: PastRule) {
+        self.upgrade(false);
+        let since = self.counters.commit_time;
+        let history = &mut self.counters.history;
+        let past = history.past.get_or_insert(KeptPast {
+            rule: PastRule { lineage: 0, ..rule },
+            since,
+            needed: None,
+        });
+        if std::mem::replace(&mut past.rule, rule).lineage != rule.lineage {
+            history.forget_past_until(since.max(self.counters.log_time));
+        }
     }
 
     fn store_settings(&mut self) {
