@@ -66,8 +66,8 @@
 
 pub use odgm_shard_client::{
     Acknowledged, Cache, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient,
-    Listed, Lister, Lock, Number, Operator, Page, Result, Resumed, RunningSync, Seen, SyncStatus, Totals,
-    Watch,
+    Listed, Lister, Lock, Moment, Number, Operator, Page, Past, Previous, Result, Resumed, RunningSync, Seen,
+    SyncStatus, Totals, Watch,
 };
 pub use odgm_shard_protocol::object;
 pub use odgm_shard_protocol::protocol::Code;

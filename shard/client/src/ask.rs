@@ -68,6 +68,7 @@ impl GridClient {
         loop {
             let timeout = retry.left().min(question.call.timeout);
             let call = Call { key: key.clone(), timeout, ..question.call.clone() };
+            let call = if question.collection.is_some() { self.with_moment(call) } else { call };
             let mut refusal = match self.attempt(call, target.take()).await? {
                 Attempt::Answered(sample) => {
                     pending.served();

@@ -40,7 +40,7 @@ impl GridClient {
         loop {
             // A page may take until the deadline; only a query that ends without a result is worth retrying.
             call.timeout = retry.left();
-            let refusal = match self.collect(plane, call.clone()).await? {
+            let refusal = match self.collect(plane, self.with_moment(call.clone())).await? {
                 Collected::Overflowed { fitting } => {
                     self.shorten(&mut call, fitting)?;
                     continue;

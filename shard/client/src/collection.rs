@@ -29,7 +29,7 @@ impl GridClient {
     /// Fails if the name is invalid.
     pub fn collection(&self, name: &str) -> Result<Collection<'static>> {
         let name = CollectionName::parse(name).map_err(invalid)?;
-        Ok(Collection { client: Arc::new(self.clone()), name, lifetime: PhantomData })
+        Ok(Collection::new(self.clone(), name))
     }
 }
 
@@ -62,6 +62,10 @@ pub struct Collection<'a> {
 }
 
 impl<'a> Collection<'a> {
+    pub(super) fn new(client: GridClient, name: CollectionName) -> Self {
+        Collection { client: Arc::new(client), name, lifetime: PhantomData }
+    }
+
     /// Returns the name of the collection.
     pub fn name(&self) -> &CollectionName {
         &self.name

@@ -1,5 +1,7 @@
 //! Client errors.
 
+use odgm_shard_protocol::model::Moment;
+use odgm_shard_protocol::protocol::past::EARLIEST;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 /// The result of a client call.
@@ -74,6 +76,12 @@ impl ClientError {
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self, ClientError::Unknown { .. })
             || matches!(self, ClientError::Refused(last) if last.code.retry())
+    }
+
+    /// Returns the earliest readable time, if a read of the past was refused with `COMPACTED`.
+    pub fn earliest(&self) -> Option<Moment> {
+        let ClientError::Refused(refused) = self else { return None };
+        refused.facts.get(EARLIEST)?.as_str()?.parse().ok()
     }
 
     /// Returns the error code if the cluster refused the request. Returns `None` for a code of a later version, which

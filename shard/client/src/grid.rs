@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use odgm_shard_protocol::model::Moment;
 use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
 use odgm_storage_base::unpoisoned::Unpoisoned;
@@ -73,6 +74,8 @@ pub struct GridClient {
     pub(super) shared: Option<Arc<(SharedBuffer, Turns)>>,
     /// The priority of requests. Commands are batched only at the default, `Data`.
     pub(super) priority: Priority,
+    /// The moment that reads refer to, and when it was named.
+    pub(super) moment: Option<Arc<(Moment, Instant)>>,
     pub(super) batcher: Arc<Batcher>,
     /// `None` unless the client was given several endpoints.
     pub(super) routes: Option<Arc<Routes>>,
@@ -132,6 +135,7 @@ impl GridClient {
             buffer_bytes: usize::MAX,
             shared: None,
             priority: Priority::Data,
+            moment: None,
             batcher: Arc::default(),
             routes: None,
             moving: None,

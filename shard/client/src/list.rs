@@ -374,6 +374,9 @@ impl Lister<'_> {
             return Err(ClientError::Invalid(problem.clone()));
         }
         let Pages { client, selected, .. } = &self.pages;
+        if selected.partition.is_none() && client.moment.is_some() {
+            Box::pin(client.check_moment(&selected.collection, &selected.pattern)).await?;
+        }
         Ok(match selected.partition {
             Some(Partition(partition)) => partition..partition.saturating_add(1),
             None => 0..client.meta(&selected.collection).await?.partitions,

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_shard_protocol::protocol::{Code, Plane};
-use odgm_transport::session::{Sample, Timestamp};
+use odgm_transport::session::{Call, Sample, Timestamp};
 
 use super::ask::{Question, Repeats};
 use super::attempt::Target;
@@ -99,10 +99,13 @@ impl GridClient {
         let partition = self.partition(collection, &key.object).await?;
         let parameters: Vec<_> = consistency.parameter().into_iter().collect();
         let call = self.call(self.options.keys.object(Plane::Data, collection, partition, key), &parameters);
-        let target = Target { plane: Plane::Data, collection, partition, key };
+        let target =
+            self.moment.is_none().then_some(Target { plane: Plane::Data, collection, partition, key });
+        // A read of the past scans the history, so it is not batched and may take long.
+        let call = if target.is_some() { call } else { Call { timeout: self.options.deadline, ..call } };
         let (collection, repeats) = (Some(collection.clone()), Repeats::Harmless);
         let question = Question { call, collection, rid: None, changes: false, repeats };
-        Found::read(self.ask_about(Some(target), &question).await?)
+        Found::read(self.ask_about(target, &question).await?)
     }
 
     /// Like [`GridClient::get`], but returns `None` for a key without a value.
