@@ -20,6 +20,7 @@ mod lines;
 mod logins;
 mod newest;
 mod openapi;
+mod past;
 mod preview;
 mod reach;
 mod seats;

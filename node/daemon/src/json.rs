@@ -70,6 +70,17 @@ pub fn timed_event_json(collection: &CollectionName, event: &Event) -> Value {
     shown
 }
 
+/// Converts the value that a change replaced to JSON, with the time at which it was written.
+pub fn previous_json(found: &Found) -> Value {
+    let time = found.committed().map(|time| humantime::format_rfc3339_millis(time).to_string());
+    let (name, value) = value_json(&found.value);
+    let mut shown = json!({name: value, "encoding": found.encoding, "time": time});
+    if found.expires_unix_ms != 0 {
+        shown["expires_unix_ms"] = json!(found.expires_unix_ms);
+    }
+    shown
+}
+
 /// Returns `put` or `delete`.
 pub fn event_kind(event: &Event) -> &'static str {
     if event.deleted { "delete" } else { "put" }

@@ -16,7 +16,7 @@ use super::headers::{accepts_events, add_request_id};
 use super::seats::{Kind, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters, Target, parse_parameters};
-use super::{events, lines, single, topic};
+use super::{events, lines, past, single, topic};
 use crate::clients::request::is_change;
 use crate::config::DataAccess;
 
@@ -53,7 +53,8 @@ pub(super) async fn serve(
     let conditions = Conditions::parse(headers)?;
     if let Target::Objects(objects) = &mut target {
         objects.select_captured(&records, &mut parameters)?;
-        if let Err(error) = Box::pin(topic::resolve(&site.client, objects, &head.method, &parameters)).await {
+        let client = past::client_at(&site.client, parameters.get("at"))?;
+        if let Err(error) = Box::pin(topic::resolve(&client, objects, &head.method, &parameters)).await {
             // The error describes stored keys.
             visitor.check_query(&objects.key(keys)?)?;
             return Err(error);

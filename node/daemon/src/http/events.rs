@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use odgm_shard_client::{ClientError, Event, Place, Resumed};
+use odgm_shard_client::{ClientError, Event, Place, PreviousValues, Resumed};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::capture::CapturedNames;
@@ -21,14 +21,15 @@ use tokio::time::{Instant, sleep_until};
 use super::body::streamed;
 use super::error::{HttpError, Result};
 use super::event_id::{Places, decode_id, encode_id, resumed_places};
-use super::frame;
 use super::headers::invalid;
 use super::preview::{self, Preview};
 use super::reach::{Probed, Reach};
 use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters};
+use super::{frame, past};
 use crate::clients::access::Access;
+use crate::json::event_kind;
 
 /// A stream repeats its id at this interval, which keeps proxies from closing it and detects a lost caller.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -50,6 +51,7 @@ struct Options {
     resumed: Option<Places>,
     preview: Option<Preview>,
     has_heartbeat: bool,
+    wants_previous: bool,
 }
 
 struct Events {
@@ -59,6 +61,7 @@ struct Events {
     preview: Option<Preview>,
     has_heartbeat: bool,
     watch: Resumed<'static>,
+    previous: Option<PreviousValues>,
     probed: Probed,
     /// What the caller was last told.
     reported: Reach,
@@ -78,7 +81,9 @@ pub(super) async fn stream(
     parameters: Parameters,
     (headers, access): (&HeaderMap, watch::Receiver<Option<Access>>),
 ) -> Result<Response> {
-    let Options { from, resumed, preview, has_heartbeat } = Options::parse(parameters, headers)?;
+    let Options { from, resumed, preview, has_heartbeat, wants_previous } =
+        Options::parse(parameters, headers)?;
+    let previous = wants_previous.then(|| past::previous_values(&site.client, &objects)).transpose()?;
     let place = |partition| match &resumed {
         Some(places) => places.get(&partition).cloned(),
         None => from.map(|next| Place { next: next.max(1), incarnation: None }),
@@ -115,6 +120,7 @@ pub(super) async fn stream(
         preview,
         has_heartbeat,
         watch,
+        previous,
         probed,
         reported: Reach::default(),
         unplaced: BTreeSet::new(),
@@ -142,17 +148,27 @@ impl Options {
             None | Some("0") => false,
             Some(_) => return Err(invalid("heartbeat must be 1 or 0")),
         };
+        let wants_previous = past::take_previous(&mut parameters)?;
+        if wants_previous && preview.is_none() {
+            return Err(invalid("in an event stream, previous needs the parameter preview"));
+        }
         let id = parameters.remove("after").filter(|id| !id.is_empty());
         let in_url = id
             .map(|id| decode_id(&id).ok_or_else(|| invalid("after must be the id of an event")))
             .transpose()?;
         if !parameters.is_empty() {
             return Err(invalid(
-                "an event stream takes only the parameters after, from, heartbeat and preview",
+                "an event stream takes only the parameters after, from, heartbeat, preview and previous",
             ));
         }
         // An `EventSource` reconnects to its first URL, with the newer id in the header.
-        Ok(Options { from, resumed: resumed_places(headers)?.or(in_url), preview, has_heartbeat })
+        Ok(Options {
+            from,
+            resumed: resumed_places(headers)?.or(in_url),
+            preview,
+            has_heartbeat,
+            wants_previous,
+        })
     }
 }
 
@@ -178,7 +194,14 @@ impl Events {
         };
         let (pieces, continues) = match next {
             None => (whole(self.check(Instant::now())), true),
-            Some(Ok(next)) => (self.change(next?.1), true),
+            Some(Ok(next)) => match self.change(next?.1).await {
+                Ok(pieces) => (pieces, true),
+                // Without a new id, the caller resumes before this change.
+                Err(HttpError { refusal, .. }) if refusal.code.retry() => {
+                    (whole(busy_frame(&refusal, None)), false)
+                }
+                Err(HttpError { refusal, .. }) => (whole(refusal_frame("refused", &refusal)), false),
+            },
             Some(Err(error)) => {
                 let (frame, continues) = self.failure(error).await;
                 (whole(frame), continues)
@@ -188,13 +211,19 @@ impl Events {
         Some((Box::new(self.gap().into_iter().chain(pieces)), continues))
     }
 
-    fn change(&self, event: Event) -> Pieces {
+    async fn change(&mut self, event: Event) -> Result<Pieces> {
         if !self.captured.selects(&event.key) {
-            return whole(String::new());
+            return Ok(whole(String::new()));
         }
         metrics::counter!("odgm_http_events_total").increment(1);
         let id = encode_id(self.watch.places());
-        Box::new(frame::pieces(&self.collection, &self.captured, self.preview, &id, event))
+        let Some(values) = &mut self.previous else {
+            return Ok(Box::new(frame::pieces(&self.collection, &self.captured, self.preview, &id, event)));
+        };
+        let (kind, previous) = (event_kind(&event), Box::pin(values.of(&event)).await?);
+        let previous = past::previous_member(&self.captured, self.preview, &event.key, previous);
+        let data = frame::change_json(&self.collection, &self.captured, self.preview, (event, previous));
+        Ok(whole(format!("id: {id}\nevent: {kind}\ndata: {data}\n\n")))
     }
 
     /// Returns the frame for an error of the watch, and whether the stream continues after it.

@@ -18,15 +18,19 @@ use crate::topics::Decoded;
 /// The bytes of a value in one piece. A multiple of 3, so that base64 needs no padding in between.
 const PIECE_BYTES: usize = 12 << 10;
 
-/// Returns a change as JSON.
+/// Returns a change as JSON, with the member `previous` if it is given.
 pub(super) fn change_json(
     collection: &CollectionName,
     captured: &CapturedNames,
     preview: Option<Preview>,
-    mut event: Event,
+    (mut event, previous): (Event, Option<Value>),
 ) -> Value {
     let decoded = decode(captured, preview, &mut event);
-    decoded.annotate(plain_json(collection, captured, preview, event))
+    let mut shown = decoded.annotate(plain_json(collection, captured, preview, event));
+    if let Some(previous) = previous {
+        shown["previous"] = previous;
+    }
+    shown
 }
 
 fn decode(captured: &CapturedNames, preview: Option<Preview>, event: &mut Event) -> Decoded {

@@ -9,7 +9,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use odgm_shard_client::{Listed, Reserved};
+use odgm_shard_client::{Event, GridClient, Listed, Previous, Reserved};
 use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
@@ -22,6 +22,7 @@ use super::error::{HttpError, Result};
 use super::frame::change_json;
 use super::headers::invalid;
 use super::newest::Newest;
+use super::past;
 use super::preview::{self, Preview};
 use super::seats::{Occupied, busy};
 use super::site::Site;
@@ -32,12 +33,16 @@ use crate::topics::Decoded;
 
 /// Number of keys or changes in a page.
 const PAGE: u64 = 1000;
+/// Bytes of previous values at which a page ends.
+const PREVIOUS_BYTES: usize = 1 << 20;
 /// The parameters whose results are in the END, and describe one page.
 const OF_ONE_PAGE: [&str; 7] = ["count", "sum", "min", "max", "indexed", "tally", "pack"];
 
 /// A list or replay in progress.
 struct Lines {
     site: Arc<Site>,
+    /// Reads at the moment of the list.
+    client: GridClient,
     objects: Objects,
     parameters: Parameters,
     /// The number of partitions of the collection.
@@ -47,6 +52,7 @@ struct Lines {
     /// The number of keys per partition; `None` if each partition is requested once, with unchanged parameters.
     limit: Option<u64>,
     wants_end: bool,
+    wants_previous: bool,
     /// Whether the keys are only counted, here, because the shards cannot match their own names.
     counts_names: bool,
     preview: Option<Preview>,
@@ -85,6 +91,10 @@ pub(super) async fn stream(
         (None, None) => 0..layout,
     };
     translate_filter(&mut parameters)?;
+    if ["undo", "undoable"].iter().any(|name| parameters.contains_key(*name)) {
+        return Err(HttpError::new(Code::Unsupported, "there is no undo over HTTP: use `odgm undo`"));
+    }
+    let wants_previous = objects.plane == Plane::Event && past::take_previous(&mut parameters)?;
     let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
     let newest = if objects.plane == Plane::Event { Newest::take(&mut parameters, preview)? } else { None };
     let matches_names = objects.captured.is_narrowed() && objects.object().is_none();
@@ -112,17 +122,23 @@ pub(super) async fn stream(
         true => Sweep::run(&site, &objects, layout, &parameters).await,
         false => None,
     };
+    let client = past::client_at(&site.client, parameters.remove("at").as_ref())?;
+    if partitions.len() > 1 && objects.plane == Plane::Data {
+        Box::pin(client.check_moment(&objects.collection, &objects.pattern)).await?;
+    }
     let omitted =
         (objects.other_keys > 0).then(|| [("odgm-ros-other-types", objects.other_keys.to_string())]);
     let media_type = if objects.is_array { "application/json" } else { "application/jsonl" };
     let mut lines = Lines {
         site,
+        client,
         objects,
         parameters,
         layout,
         partitions,
         limit,
         wants_end,
+        wants_previous,
         counts_names,
         preview,
         newest,
@@ -251,17 +267,37 @@ impl Lines {
     }
 
     async fn fetch(&self, parameters: &Parameters) -> Result<(Vec<Value>, End)> {
-        let Objects { collection, pattern, plane, captured, .. } = &self.objects;
+        let Objects { collection, pattern, plane, .. } = &self.objects;
         let partition = Partition(self.partitions.start);
         if *plane == Plane::Event {
-            let (events, end) =
-                self.site.client.replay_raw((collection, partition), pattern, parameters).await?;
-            let selected = events.into_iter().filter(|event| captured.selects(&event.key));
-            let line = |event| change_json(collection, captured, self.preview, event);
-            return Ok((selected.map(line).collect(), end));
+            let (events, end) = self.client.replay_raw((collection, partition), pattern, parameters).await?;
+            return Box::pin(self.change_lines(events, end)).await;
         }
-        let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
+        let (keys, end) = self.client.list_raw((collection, partition), pattern, parameters).await?;
         Ok((self.key_lines(keys), end))
+    }
+
+    /// Ends the page early if the previous values are large.
+    async fn change_lines(&self, events: Vec<Event>, mut end: End) -> Result<(Vec<Value>, End)> {
+        let Objects { collection, captured, .. } = &self.objects;
+        let mut values = past::previous_values(&self.client, &self.objects)?;
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        for event in events {
+            if bytes >= PREVIOUS_BYTES {
+                (end.count, end.next) = (lines.len() as u64, Some(event.found.revision.to_string()));
+                break;
+            }
+            if !captured.selects(&event.key) {
+                continue;
+            }
+            let previous = if self.wants_previous { values.of(&event).await? } else { Previous::Unknown };
+            if let (Previous::Value(found), None) = (&previous, self.preview) {
+                bytes += found.value.len();
+            }
+            let previous = past::previous_member(captured, self.preview, &event.key, previous);
+            lines.push(change_json(collection, captured, self.preview, (event, previous)));
+        }
+        Ok((lines, end))
     }
 
     fn key_lines(&self, keys: Vec<Listed>) -> Vec<Value> {
