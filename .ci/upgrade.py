@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +96,9 @@ def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
 
 def finalize(nodes: list[Node], old: Path, load: Load) -> None:
     first, last = nodes[0], nodes[2]
+    run(PROGRAM, first, "collection", "create", "undone", "--partitions=1")
+    run(PROGRAM, first, "put", "undone/a", "old")
+    assert "COMPACTED" in run(PROGRAM, first, "get", "undone/a", "--at", "1h", code=1)
     before, after = formats(first), run(PROGRAM, first, "cluster", "finalize")["formats"]
     print(f"finalized: format {before} to {after}", flush=True)
     assert after > before
@@ -107,6 +111,9 @@ def finalize(nodes: list[Node], old: Path, load: Load) -> None:
     start(last, PROGRAM)
     until(last.is_ready)
     load.check()
+    moment = datetime.now(timezone.utc).isoformat()
+    run(old, first, "delete", "undone/a")
+    assert run(PROGRAM, first, "get", "undone/a", "--at", moment)["value"] == "old"
     run(PROGRAM, first, "cluster", "check")
 
 

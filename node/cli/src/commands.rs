@@ -7,8 +7,10 @@ mod arguments;
 mod backup;
 mod bench;
 mod captured;
+mod changes;
 mod check;
 mod configuration;
+mod delete;
 mod demo;
 mod description;
 mod doctor;
@@ -16,6 +18,7 @@ mod export;
 mod fleet;
 pub(crate) mod fuzz;
 mod health;
+mod history;
 mod import;
 mod kubernetes;
 mod list;
@@ -39,6 +42,7 @@ mod slow;
 mod snapshot;
 mod start;
 mod status;
+mod undo;
 mod watch;
 
 use std::process::ExitCode;
@@ -142,7 +146,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
         command => {
             match &command {
-                Command::Delete(delete) => objects::check_delete(delete)?,
+                Command::Delete(delete) => delete::check(delete)?,
                 Command::Collection(Collection::Delete { name, yes: false, .. }) => {
                     administration::ask_before_delete(name)?;
                 }
@@ -166,13 +170,18 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
 fn takes_one_rid(command: &Command) -> bool {
     match command {
         Command::Delete(delete) => matches!(delete.keys.as_slice(), [key] if key.key().is_some()),
-        Command::Snapshot(_) | Command::PutBack(_) | Command::Fleet { .. } => false,
+        Command::Snapshot(_) | Command::PutBack(_) | Command::Undo(_) | Command::Fleet { .. } => false,
         _ => true,
     }
 }
 
 async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Result<(), Failure> {
     let format = common.output;
+    let client = &client.at(match &command {
+        Command::Get(get) => get.at,
+        Command::List(list) => list.at,
+        _ => None,
+    });
     if let Command::History(history) = &command
         && let Some(found) = Box::pin(series::find(client, history)).await?
     {
@@ -182,14 +191,15 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
     match command {
         Command::Get(get) => objects::get(client, format, get).await,
         Command::Put(put) => objects::put(client, format, put).await,
-        Command::Delete(delete) => objects::delete(client, format, delete).await,
+        Command::Delete(delete) => delete::run(client, format, delete).await,
         Command::Increment(increment) => objects::increment(client, format, increment).await,
         Command::Touch(touch) => objects::touch(client, format, touch).await,
         Command::Merge(merge) => objects::merge(client, format, merge).await,
         Command::PutBack(arguments) => Box::pin(put_back::run(client, format, arguments)).await,
         Command::List(list) => list::list(client, format, list).await,
         Command::Watch(watch) => watch::watch(client, format, watch).await,
-        Command::History(history) => watch::history(client, format, history).await,
+        Command::History(history) => Box::pin(history::run(client, format, history)).await,
+        Command::Undo(undo) => Box::pin(undo::run(client, format, undo)).await,
         Command::Txn(txn) => objects::txn(client, format, txn).await,
         Command::Meta { collection } => administration::meta(client, format, &collection).await,
         Command::Collection(command) => administration::collection(client, format, command).await,

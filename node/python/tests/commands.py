@@ -65,6 +65,7 @@ COMMANDS = [
     (6, "collection promote restored", 0, "promoted"),
     (6, "cluster finalize", 0, "finalized"),
     (7, "cluster losses", 0, ""),
+    (7, "undo things/* --to 1ms", 0, "nothing to undo"),
     (7, "put-back things/a", 1, "not a failed item"),
     (7, "put-back --all things", 0, "put back 0"),
     (7, "fleet list", 0, "no robots"),

@@ -19,6 +19,7 @@ mod recover;
 mod ros;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -50,6 +51,7 @@ pub(super) use put_back::PutBack;
 pub(super) use records::*;
 pub(super) use recover::Recover;
 pub(super) use ros::RosTopics;
+pub(super) use undo::Undo;
 
 /// A replicated object store for zenoh networks: run a node, or connect to one.
 #[derive(Debug, Parser)]
@@ -205,8 +207,10 @@ pub enum Command {
     List(List),
     /// Print changes as they are committed.
     Watch(WatchArguments),
-    /// Print the retained versions of a key, or the samples of a series, oldest first.
+    /// Print the retained changes of a key or a pattern, or the samples of a series, oldest first.
     History(History),
+    /// Return keys to an earlier state. Prints the changes, and makes them with --yes.
+    Undo(Undo),
     /// Run a transaction over objects of one partition.
     Txn(Txn),
     /// Print the partitions of a collection and the nodes that serve them.

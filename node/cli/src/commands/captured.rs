@@ -9,7 +9,7 @@ use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
-use super::arguments::{Command, Fleet, KeyArgument, PatternArgument};
+use super::arguments::{Command, Fleet, History, KeyArgument, PatternArgument};
 use super::messages;
 use crate::output::Failure;
 
@@ -18,11 +18,11 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
     let mut resolver = Resolver { client, last: None };
     let purpose = match &*command {
         Command::Get(_) | Command::Fleet { .. } => Purpose::Newest,
-        Command::History(_) => Purpose::History,
+        Command::History(history) if history.key.key().is_some() => Purpose::History,
         Command::List(list) if list.is_total() || list.start.is_some() || list.stop.is_some() => {
             Purpose::History
         }
-        Command::List(_) | Command::Watch(_) => Purpose::AllKeys,
+        Command::List(_) | Command::Watch(_) | Command::History(_) | Command::Undo(_) => Purpose::AllKeys,
         Command::Delete(_) => Purpose::Delete,
         Command::Increment(_) | Command::Merge(_) => Purpose::Edit,
         _ => Purpose::Write,
@@ -34,7 +34,15 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Touch(touch) => (vec![&mut touch.key], vec![]),
         Command::Merge(merge) => (vec![&mut merge.key], vec![]),
         Command::PutBack(arguments) => (arguments.item.iter_mut().collect(), vec![]),
-        Command::History(history) => (vec![&mut history.key], vec![]),
+        Command::History(History { key: pattern, .. }) => match pattern.key() {
+            Some(mut key) => {
+                resolver.single_key(&mut key, purpose).await?;
+                (pattern.pattern, pattern.names) = (Some(key.key.to_string()), key.names);
+                return Ok(());
+            }
+            None => (vec![], vec![pattern]),
+        },
+        Command::Undo(undo) => (vec![], vec![&mut undo.pattern]),
         Command::Fleet { command: Some(Fleet::Wait { key }) } => (vec![key], vec![]),
         Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
         // Bounds refer to stored names.
@@ -47,17 +55,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         _ => return Ok(()),
     };
     for key in keys {
-        if resolver.topic_key(key, purpose).await? {
-            continue;
-        }
-        resolver.key(key).await?;
-        if key.key.entry.is_none()
-            && resolver.last.as_ref().is_some_and(|(_, names)| names.retention(&key.key).is_some())
-        {
-            return Err(Failure::Usage(format!(
-                "{key} is a series: read it with `odgm history`, and add samples with zenoh puts"
-            )));
-        }
+        resolver.single_key(key, purpose).await?;
     }
     for pattern in patterns {
         if resolver.topic_pattern(pattern, purpose).await? {
@@ -89,6 +87,21 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
+    async fn single_key(&mut self, key: &mut KeyArgument, purpose: Purpose) -> Result<(), Failure> {
+        if self.topic_key(key, purpose).await? {
+            return Ok(());
+        }
+        self.key(key).await?;
+        if key.key.entry.is_none()
+            && self.last.as_ref().is_some_and(|(_, names)| names.retention(&key.key).is_some())
+        {
+            return Err(Failure::Usage(format!(
+                "{key} is a series: read it with `odgm history`, and add samples with zenoh puts"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the captures of a collection. They are narrowed if the path is a ROS topic, and no key with a value.
     async fn names(&mut self, collection: &CollectionName, path: &str) -> Result<CapturedNames, Failure> {
         let all = self.captures(collection).await?.clone();

@@ -27,7 +27,7 @@ pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failur
     let kind = match arguments.format {
         ExportFormat::Mcap => {
             let export = async |client: &GridClient| {
-                Box::pin(recording::export(client, common.output, &arguments)).await
+                Box::pin(recording::export(&client.at(arguments.at), common.output, &arguments)).await
             };
             return session::run(common, export).await;
         }
@@ -37,7 +37,10 @@ pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failur
         ExportFormat::Jsonl => RecordFormat::Jsonl,
         ExportFormat::Csv => RecordFormat::Csv,
     };
-    session::run(common, async |client| export(client, common.output, &arguments, kind).await).await
+    session::run(common, async |client| {
+        export(&client.at(arguments.at), common.output, &arguments, kind).await
+    })
+    .await
 }
 
 async fn export(
@@ -48,6 +51,7 @@ async fn export(
 ) -> Result<(), Failure> {
     let (started, collection) = (Instant::now(), &arguments.collection);
     let meta = client.meta(collection).await?;
+    Box::pin(client.check_moment(collection, "**")).await?;
     // A bar would garble data that goes to the same terminal.
     let bar_of = |activity, total| match std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         true => ProgressBar::hidden(),

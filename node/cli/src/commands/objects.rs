@@ -10,8 +10,8 @@ use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
 use odgm_shard_protocol::text;
 use serde_json::{Value, json};
 
-use super::arguments::{Delete, Get, Increment, KeyArgument, Merge, PatternArgument, Put, Touch, Txn};
-use super::list::{consistency, selected};
+use super::arguments::{Get, Increment, KeyArgument, Merge, Put, Touch, Txn};
+use super::list::consistency;
 use super::messages;
 use crate::output::{self, Failure, Format};
 
@@ -71,64 +71,6 @@ pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> 
     acknowledged(format, &done)
 }
 
-/// Checks the arguments before a request is sent.
-pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
-    if delete.keys.len() > 1 && delete.rid.is_some() {
-        return Err(Failure::Usage("--rid can only be used with a single key".into()));
-    }
-    for pattern in delete.keys.iter().filter(|pattern| pattern.key().is_none()) {
-        if pattern.pattern.is_none() {
-            return Err(Failure::Usage(
-                "expected collection/object, or 'collection/*' for all objects".into(),
-            ));
-        }
-        if !delete.yes || delete.only.condition() != Condition::None || delete.rid.is_some() {
-            return Err(Failure::Usage(
-                "deleting by pattern requires --yes, and cannot be combined with a condition or --rid".into(),
-            ));
-        }
-    }
-    Ok(())
-}
-
-pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) -> Result<(), Failure> {
-    for pattern in &delete.keys {
-        let Some(KeyArgument { collection, key, .. }) = pattern.key() else {
-            if delete.only.condition() != Condition::None || delete.rid.is_some() {
-                return Err(Failure::Refused(
-                    "a condition or --rid needs a topic with exactly one stored key".into(),
-                ));
-            }
-            delete_all(client, format, pattern).await?;
-            continue;
-        };
-        let done = client
-            .edit(&collection, &key, Edit::Delete, delete.only.condition(), delete.rid.as_deref())
-            .await?;
-        output::read_or_not(acknowledged(format, &done))?;
-    }
-    Ok(())
-}
-
-/// Deletes the keys that currently match a pattern, one by one. This is not atomic, and keys added
-/// concurrently may remain.
-async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
-    let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
-    let chunks = match pattern.names.wanted_topic() {
-        Some(_) => pattern.names.without_samples(),
-        None => pattern.requested(chunks),
-    };
-    let mut lister = client.list(selected(&pattern.collection, chunks));
-    let mut deleted = 0_u64;
-    while let Some(page) = lister.next_page().await? {
-        for listed in page.objects.iter().filter(|listed| pattern.selects(&listed.key)) {
-            client.delete(&pattern.collection, &listed.key, None, None).await?;
-            deleted += 1;
-        }
-    }
-    Ok(output::line(format.select(format!("deleted {deleted}"), &json!({"deleted": deleted})))?)
-}
-
 pub(super) async fn increment(
     client: &GridClient,
     format: Format,
@@ -151,7 +93,7 @@ pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> 
     acknowledged(format, &done)
 }
 
-fn acknowledged(format: Format, done: &client::Acknowledged) -> Result<(), Failure> {
+pub(super) fn acknowledged(format: Format, done: &client::Acknowledged) -> Result<(), Failure> {
     let mut shown = json!({
         "revision": done.revision,
         "created_revision": done.created_revision,

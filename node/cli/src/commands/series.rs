@@ -24,7 +24,11 @@ pub(super) async fn find(
     client: &GridClient,
     history: &History,
 ) -> Result<Option<(CollectionName, ObjectKey, CapturedNames)>, Failure> {
-    let KeyArgument { collection, key, path, .. } = &history.key;
+    let Some(KeyArgument { collection, key, path, .. }) = &history.key.key() else {
+        return history
+            .step
+            .map_or(Ok(None), |_| Err(Failure::Usage("--step needs one key of a series".into())));
+    };
     let whole = format!("{collection}/{path}");
     let stored = |names: &CapturedNames, name: &str| names.matching(name)?.stored()?.parse().ok();
     let named = match client.captures(collection).await {

@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 /// The headings and their commands, in the order of the page.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a node", &["demo", "start", "config"]),
-    ("Read and write", &["get", "put", "delete", "list", "merge", "increment", "touch", "txn"]),
+    ("Read and write", &["get", "put", "delete", "list", "merge", "increment", "touch", "txn", "undo"]),
     ("Follow and coordinate", &["watch", "history", "lock", "put-back"]),
     ("Move data", &["sync", "mirror", "fleet", "import", "export"]),
     ("Administer a cluster", &["status", "collection", "cluster", "node", "shard", "meta", "access"]),

@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use odgm_shard_client::Moment;
 use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::protocol::parameters;
 
-use super::keys::{KeyArgument, PatternArgument};
+use super::keys::PatternArgument;
 use super::objects::Consistency;
 
 /// `odgm list`.
@@ -57,6 +58,9 @@ pub struct List {
     /// Match indexed values less than this.
     #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
     pub lt: Option<String>,
+    /// Read the state of this long ago (10m), or of a time (2026-12-01T08:00:00Z).
+    #[arg(long, value_name = "TIME", conflicts_with = "index")]
+    pub at: Option<Moment>,
     /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
@@ -83,6 +87,9 @@ pub struct WatchArguments {
     /// Also print the commit time of each change, in UTC.
     #[arg(long)]
     pub time: bool,
+    /// Also print the value that each change replaced.
+    #[arg(long)]
+    pub previous: bool,
     /// Exit after this many changes.
     #[arg(long)]
     pub count: Option<u64>,
@@ -94,8 +101,11 @@ pub struct WatchArguments {
 /// `odgm history`.
 #[derive(Debug, Args)]
 pub struct History {
-    /// collection/object[/entry]
-    pub key: KeyArgument,
+    /// collection/object[/entry], wildcards allowed
+    pub key: PatternArgument,
+    /// Also print the value that each change replaced.
+    #[arg(long, conflicts_with = "step")]
+    pub previous: bool,
     /// Print only this many of the newest versions.
     #[arg(long)]
     pub limit: Option<usize>,
@@ -121,9 +131,12 @@ fn step(text: &str) -> Result<Duration, &'static str> {
 }
 
 pub(super) fn time(text: &str) -> Result<SystemTime, &'static str> {
-    let ago = parameters::duration(text).and_then(|ago| {
-        Some(SystemTime::UNIX_EPOCH + SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(ago))
-    });
-    ago.or_else(|| humantime::parse_rfc3339_weak(text).ok())
-        .ok_or("expected a duration such as 1d, or a time such as 2026-12-01T08:00:00Z")
+    match text.parse() {
+        Ok(Moment::Time(time)) => Ok(time),
+        Ok(Moment::Age(age)) => {
+            Ok(SystemTime::UNIX_EPOCH
+                + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age))
+        }
+        Err(_) => Err("expected a duration such as 1d, or a time such as 2026-12-01T08:00:00Z"),
+    }
 }

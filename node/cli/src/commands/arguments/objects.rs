@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use odgm_shard_client::Condition;
+use odgm_shard_client::{Condition, Moment};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::keys::{KeyArgument, PatternArgument, collection};
@@ -23,6 +23,9 @@ pub struct Get {
     /// collection/object[/entry]
     #[arg(required = true)]
     pub keys: Vec<KeyArgument>,
+    /// Read the state of this long ago (10m), or of a time (2026-12-01T08:00:00Z).
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<Moment>,
     /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,

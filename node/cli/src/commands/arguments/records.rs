@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use odgm_shard_client::Moment;
 use odgm_shard_protocol::object::CollectionName;
 
 use super::keys::collection;
@@ -116,6 +117,9 @@ pub struct Export {
     /// The format.
     #[arg(long, value_enum, default_value_t = ExportFormat::Jsonl)]
     pub format: ExportFormat,
+    /// Read the state of this long ago (10m), or of a time (2026-12-01T08:00:00Z).
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<Moment>,
     /// MCAP: start this long ago (1d), or at a time in UTC (2026-12-01T08:00:00Z).
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub since: Option<SystemTime>,

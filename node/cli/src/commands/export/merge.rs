@@ -98,6 +98,7 @@ impl Lane {
             match page {
                 Ok(Some(page)) => self.keys = page.objects.into(),
                 Ok(None) => break,
+                Err(error) if error.earliest().is_some() => return Err(error.into()),
                 // What was printed cannot be taken back, so the reader continues after the last key.
                 Err(error) if error.code() == Some(Code::Compacted) => _ = interrupted.insert(self.partition),
                 Err(error) => return Err(error.into()),

@@ -29,6 +29,7 @@ pub(super) async fn export(client: &GridClient, format: Format, arguments: &Expo
         return Err(Failure::Usage(format!("MCAP is binary; redirect it, as in > {collection}.mcap")));
     }
     let meta = client.meta(collection).await?;
+    Box::pin(client.check_moment(collection, "**")).await?;
     let names = CapturedNames::new(&client.captures(collection).await?);
     let reader =
         |partition, keys: &str| Reader::new(client, collection, partition, keys, CopyOptions::default());
@@ -76,7 +77,7 @@ async fn copy(mut reader: Reader, mut file: Box<McapFile>) -> Result<Box<McapFil
             Ok(Some(page)) => page.objects,
             Ok(None) => return Ok(file),
             // The reader continues after the last key, in a new view.
-            Err(error) if error.code() == Some(Code::Compacted) => continue,
+            Err(error) if error.code() == Some(Code::Compacted) && error.earliest().is_none() => continue,
             Err(error) => return Err(error.into()),
         };
         file = blocking(move || values.iter().try_for_each(|it| file.add(it)).map(|()| file)).await?;
