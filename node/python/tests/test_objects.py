@@ -147,7 +147,7 @@ def test_bad_input_raises_an_error_and_changes_nothing(
         (odgm.InvalidKey, lambda: grid.lock("dock")),
         (odgm.InvalidKey, lambda: things.list("a//b")),
         (odgm.InvalidKey, lambda: things.watch("a/b/c")),
-        (odgm.InvalidKey, lambda: things.history("*")),
+        (odgm.InvalidKey, lambda: things.history("*/b/c")),
         (odgm.InvalidParameter, lambda: things.put("a", 1, ttl=0)),
         (odgm.InvalidParameter, lambda: things.put("a", 1, ttl=float("nan"))),
         (odgm.InvalidParameter, lambda: things.put("a", 1, rid="")),

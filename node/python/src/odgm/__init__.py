@@ -55,15 +55,15 @@ from ._transaction import (
     Touch,
     TransactionResult,
 )
-from ._values import Duration, Event, Item, Json, Value, Written
+from ._values import Duration, Event, Item, Json, Moment, Value, Written
 
 __version__ = "0.4.0"
 
 __all__ = [
     "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "Delete",
     "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
-    "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound", "NotLeader",
-    "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout", "TooLarge",
-    "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where", "WriteOptions",
-    "Written", "WrongPartition", "connect",
+    "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "Moment", "NoCollection", "NotFound",
+    "NotLeader", "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout",
+    "TooLarge", "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where",
+    "WriteOptions", "Written", "WrongPartition", "connect",
 ]  # fmt: skip

@@ -14,6 +14,8 @@ from ._values import Event
 
 Outcome: TypeAlias = _decode.Reply | Error | None
 """A sample, a refusal, or no decisive reply."""
+_POLL = 0.001, 0.02
+"""Bounds of the interval at which requests in flight are polled."""
 
 
 @dataclass(slots=True)
@@ -111,6 +113,10 @@ class Attempt:
             else:
                 self.refusal = _stronger(self.refusal, body, self.request.rid)
         return self.succeeded
+
+
+def next_poll(sent: float, now: float) -> float:
+    return now + min(max((now - sent) / 4, _POLL[0]), _POLL[1])
 
 
 def decide(replies: list[zenoh.Reply], rid: str | None) -> Outcome:

@@ -242,7 +242,7 @@ class Client:
         while True:
             if refusal is None:
                 retry.unanswered()
-                refusal = await self._explain_silence(key, collection, retry.deadline)
+                refusal = await self.explain_silence(key, collection, retry.deadline)
             elif isinstance(refusal, WrongPartition) and collection is not None:
                 await self.refresh(collection)
                 # For a key with an object, the metadata may only be older or newer than the reply.
@@ -257,7 +257,7 @@ class Client:
                 return attempt
             refusal = attempt.refusal
 
-    async def _explain_silence(
+    async def explain_silence(
         self, key: str, collection: str | None, deadline: float
     ) -> Error | None:
         """Returns the reason why a request got no reply, if it is forbidden or its collection is gone."""

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
 
-from . import _decode, _encode, _many, _single, _transaction
+from . import _decode, _encode, _many, _past, _single, _transaction
 from ._attempt import Request
 from ._batch_format import Body
 from ._cache import Cache, open_cache
@@ -24,7 +24,7 @@ from ._lock import Lock
 from ._opening import Opening
 from ._queue import Claims, Search
 from ._transaction import Check, Step, TransactionResult
-from ._values import Duration, Event, Item, Json, Value, Written
+from ._values import Duration, Event, Item, Json, Moment, Value, Written
 from ._watch import Leaders, OpeningWatch, open_watch
 
 _UPLOADED_AT_ONCE = 5000
@@ -73,13 +73,14 @@ class Collection:
             self.name, _encode.split_key(key)[0], await self._client.partitions(self.name)
         )
 
-    async def get(self, key: str, *, local: bool = False) -> Item | None:
+    async def get(self, key: str, *, local: bool = False, at: Moment | None = None) -> Item | None:
         """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
         depth = key.count("/") if isinstance(key, str) and "/" in key else 0
-        if depth <= 1 and ((item := await self._get(key, local=local)) is not None or depth == 0):
+        past = None if at is None else _past.At(at)
+        if depth <= 1 and ((item := await self._get(key, past, local=local)) is not None or depth == 0):
             return item
         stored = await self._stored_key(key)
-        return None if stored is None and depth == 1 else await self._get(stored or key, local=local)
+        return None if stored is None and depth == 1 else await self._get(stored or key, past, local=local)
 
     async def stored_key(self, name: str) -> str:
         """Returns the key under which a captured zenoh key is stored, for all other methods."""
@@ -102,14 +103,17 @@ class Collection:
     ) -> AsyncGenerator[tuple[str, Item], None]:
         """Iterates over the captured keys that match a zenoh key expression, with their own names."""
         keys = _encode.key_expression(keys, "keys")
-        for capture in await self._client.captures(self.name, 0):
-            if not intersect(capture.keys, keys):
-                continue
-            async for item in self.list(capture.pattern(keys), **selection):
+        captures = [capture for capture in await self._client.captures(self.name, 0) if intersect(capture.keys, keys)]
+        # All lists are created first, so that an age means the same moment in each.
+        lists = [self.list(capture.pattern(keys), **selection) for capture in captures]
+        for capture, items in zip(captures, lists, strict=True):
+            async for item in items:
                 if item.has_value and (name := capture.own_name(item.key)) is not None and intersect(keys, name):
                     yield name, item
 
-    async def _get(self, key: str, *, local: bool) -> Item | None:
+    async def _get(self, key: str, at: _past.At | None, *, local: bool) -> Item | None:
+        if at is not None:
+            return await _past.get(self._client, self.name, key, at, local=local)
         name, body = _encode.split_key(key)[0], _LOCAL_READ if local else _READ
         try:
             partition, reply = await _single.send(self._client, "", self.name, name, key, body)
@@ -132,17 +136,21 @@ class Collection:
         reply = await self._write(key, options, parameters, *_encode.payload(value, encoding), attachment)
         return _decode.written_in(reply)
 
-    async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Item]:
+    async def get_many(self, keys: Iterable[str], *, local: bool = False, at: Moment | None = None) -> dict[str, Item]:
         """Reads many keys with few queries, and returns those that have a value. The reads are independent."""
         if isinstance(keys, str):
             raise TypeError("keys must be an iterable of keys, not a str")
+        if at is not None:
+            past = _past.At(at)
+            items = await _past.read_all(self._get(key, past, local=local) for key in keys)
+            return {item.key: item for item in items if item is not None}
         request = Request({"cons": "local" if local else None})
         return await _many.get(
             self._client,
             self.name,
             keys,
             request,
-            lambda key: self._get(key, local=local),
+            lambda key: self._get(key, None, local=local),
         )
 
     async def put_many(
@@ -302,16 +310,19 @@ class Collection:
         """Returns the largest number at a JSON pointer, or `None` if there is none."""
         return (await self.aggregate(pattern, max=pointer, **selection)).max
 
-    async def history(self, key: str) -> builtins.list[Event]:
-        """Returns the retained changes of a key, oldest first."""
-        _encode.split_key(key)
-        return await Listing(self._client, self.name, key, {}).history()
+    async def history(self, key: str, *, previous: bool = False) -> builtins.list[Event]:
+        """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values."""
+        if not (isinstance(key, str) and "*" in key):
+            _encode.split_key(key)
+        return await Listing(self._client, self.name, key, {}).history(previous=previous)
 
     def watch(
-        self, pattern: str = "**", *, initial: bool = False, after: str | None = None
+        self, pattern: str = "**", *, initial: bool = False, after: str | None = None, previous: bool = False
     ) -> OpeningWatch:
         """Watches the changes after this call, or after the `position` of an earlier watch."""
-        return OpeningWatch(open_watch(self._client, self.name, pattern, initial=initial, after=after))
+        return OpeningWatch(
+            open_watch(self._client, self.name, pattern, initial=initial, after=after, previous=previous)
+        )
 
     def cache(self, pattern: str = "**") -> Opening[Cache]:
         """Loads the matching keys into a local mapping that follows their changes. Returns when it is complete."""

@@ -1,6 +1,7 @@
 """The exceptions: one for each refusal code, under `Refused` or `OutcomeUnknown`."""
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 
@@ -100,6 +101,12 @@ class Compacted(Refused):
     """The changes are no longer retained, or the incarnation differs."""
 
     code = "COMPACTED"
+
+    @property
+    def earliest(self) -> datetime | None:
+        """The earliest possible `at`, after a read of the past."""
+        text = self.details.get("earliest")
+        return datetime.strptime(text, "%Y-%m-%dT%H:%M:%S.%f%z") if text else None
 
 
 class NoCollection(Refused):

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Mapping
 import zenoh
 
 from . import _decode, _encode
-from ._attempt import Attempt, Request
+from ._attempt import Attempt, Request, next_poll
 from ._background import off_loop
 from ._client import Client
 from ._errors import (
@@ -20,6 +20,7 @@ from ._errors import (
     NoCollection,
     OutcomeUnknown,
 )
+from ._previous import PreviousValues
 from ._subscription import MAX_EVENT_BYTES, Subscription
 from ._survey import Survey
 from ._track import Mark, Phase, Place, Ready, Track
@@ -32,8 +33,6 @@ _TOKEN_POLL = 0.5
 _RETRY_PAUSE = 0.2
 _BURST = 256
 """Number of events after which other tasks may run."""
-_POLL = 0.001, 0.02
-"""Bounds of the interval at which requests in flight are polled."""
 
 
 class Follower:
@@ -51,6 +50,7 @@ class Follower:
         lists: bool,
         interval: float,
         idle_interval: float,
+        previous: bool = False,
     ) -> None:
         """With `lists`, it starts with a list, and lists again if changes are lost. Call `opening` next.
 
@@ -63,6 +63,7 @@ class Follower:
         )
         self._lists, self._interval = lists, interval
         self._idle_interval = idle_interval
+        self._previous = PreviousValues(client, collection, self._pattern) if previous else None
         self._survey: Survey | None = None
         self._survey_due = math.inf
         self.partitions = 0
@@ -93,6 +94,8 @@ class Follower:
             if self._lists:
                 first = client.partitions_of(collection, self._pattern, self.partitions)[0]
                 await client.permissions.check("query", client.key("", collection, first, self._pattern))
+            if self._previous is not None:
+                await self._previous.check_supported(self.partitions)
             # Subscribe first, so that the changes that a list or replay misses arrive as events.
             await off_loop("subscribe", self._subscription.declare)
             yield
@@ -154,6 +157,7 @@ class Follower:
     async def step(self, deadline: float | None = None) -> Event | None:
         """Returns the next event, or `None` at the deadline; without one, when `synced` or `places` may have changed.
 
+        It also returns `None` while a previous value is being fetched.
         Can be called again after an error. Raises `OutcomeUnknown` if a partition fails for the client's timeout.
         """
         has_polled = False
@@ -165,6 +169,11 @@ class Follower:
                 raise Closed("the watch is closed")
             self._apply_marks()
             if self._ready and isinstance(event := self._ready[0], Event):
+                if self._previous is not None:
+                    if (completed := await self._previous.try_add(event, deadline or math.inf)) is None:
+                        await yield_to_loop()
+                        return None
+                    event = completed
                 self._ready.popleft()
                 if (
                     self.places.get(event.partition) is not None
@@ -234,7 +243,7 @@ class Follower:
         now = time.monotonic()
         if (survey := self._survey) is not None:
             if not survey.poll():
-                return _next_poll(survey.sent, now)
+                return next_poll(survey.sent, now)
             self._survey = None
             self._plan_survey(survey.sent)
             return now
@@ -276,7 +285,7 @@ class Follower:
                 break
             self._requests[track.partition] = now, self._send(track, now)
         if self._requests:
-            wake = min(wake, _next_poll(max(sent for sent, _ in self._requests.values()), now))
+            wake = min(wake, next_poll(max(sent for sent, _ in self._requests.values()), now))
         return wake
 
     def _send(self, track: Track, now: float) -> Attempt:
@@ -371,7 +380,3 @@ class Follower:
         for key, version in known:
             owner = self._client.partition_of(self._collection, key.partition("/")[0], partitions)
             self._tracks[owner].inherit(key, version)
-
-
-def _next_poll(sent: float, now: float) -> float:
-    return now + min(max((now - sent) / 4, _POLL[0]), _POLL[1])

@@ -4,6 +4,7 @@ import heapq
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, TypeAlias, TypedDict
 
 from . import _decode, _encode
@@ -11,7 +12,9 @@ from ._attempt import Attempt, Request
 from ._client import Client
 from ._errors import InvalidParameter, WrongPartition
 from ._iteration import fails_after_cancellation
-from ._values import Event, Item, key_order
+from ._past import At, read_all
+from ._previous import PreviousValues
+from ._values import Event, Item, Moment, key_order
 
 Scalar: TypeAlias = str | int | float | bool | None
 Where: TypeAlias = Iterable[tuple[str, str, Scalar]]
@@ -48,6 +51,8 @@ class Selection(TypedDict, total=False):
     lt: Scalar
     local: bool
     """Reads what the serving replica has applied, without contacting the other replicas."""
+    at: Moment | None
+    """Reads the state of this time, or of this long before the call, or raises `Compacted`. Not with `index`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +86,16 @@ class Listing:
         if not self._count:
             await self._follow_repartition()
             self._parameters["partition_by"] = self._client.separators[self._collection]
+            while "at" in self._parameters and len(self._partitions) > 1:
+                try:
+                    return await self._check_moment()
+                except WrongPartition:
+                    await self._follow_repartition()
+
+    async def _check_moment(self) -> None:
+        """Lists an empty range of each partition, so that a list of the past fails before it returns a part."""
+        parameters = {name: self._parameters.get(name) for name in ("at", "cons", "partition_by")}
+        await read_all(self._page("", number, {**parameters, "start": 0, "stop": 0}) for number in self._partitions)
 
     def items(
         self, limit: int | None, page_size: int, *, keys_only: bool
@@ -192,16 +207,25 @@ class Listing:
             ),
         )
 
-    async def history(self) -> list[Event]:
-        """Returns the retained changes. The pattern must name one object."""
+    async def history(self, *, previous: bool) -> list[Event]:
+        """Returns the retained changes of all partitions, merged by their commit times."""
         await self.start()
+        values = PreviousValues(self._client, self._collection, self._pattern) if previous else None
+        while True:
+            try:
+                runs = [await self._changes(partition, values) for partition in self._partitions]
+                return list(heapq.merge(*runs, key=attrgetter("time")))
+            except WrongPartition:
+                await self._follow_repartition()
+
+    async def _changes(self, partition: int, values: PreviousValues | None) -> list[Event]:
         changes: list[Event] = []
         position: dict[str, object] = {}
         while True:
             page = await self._page(
-                "@ev", self._partitions[0], {"pack": True, "limit": PAGE, **position}
+                "@ev", partition, {"pack": True, "limit": PAGE, **position}
             )
-            changes += page.changes
+            changes += page.changes if values is None else [await values.add(change) for change in page.changes]
             if int(page.end["next"]) > page.end["revision"]:
                 return changes
             position = {
@@ -277,6 +301,8 @@ def _parameters(selection: Selection) -> dict[str, object]:
     parameters |= {bound: given.get(bound) for bound in ("start", "stop")}
     if selection.get("local"):
         parameters["cons"] = "local"
+    if (at := selection.get("at")) is not None:
+        parameters["at"] = At(at)
     return parameters
 
 

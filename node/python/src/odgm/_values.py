@@ -11,6 +11,8 @@ Value: TypeAlias = bytes | bytearray | memoryview | Json
 """Bytes are stored as they are, a string as UTF-8 text, and anything else as JSON."""
 Duration: TypeAlias = float | timedelta
 """Seconds, or a `timedelta`."""
+Moment: TypeAlias = datetime | timedelta | str | float
+"""A time (a `datetime` with a zone, RFC 3339 text, or Unix seconds), or an age (a `timedelta`, or text like `10m`)."""
 Source: TypeAlias = Literal["live", "replayed", "listed"]
 
 
@@ -80,6 +82,10 @@ class Event(Item):
     deleted: bool
     source: Source = field(repr=False)
     """`listed` marks a current value, or a key that a new list lacks; the changes before it are unknown."""
+    previous: Item | None = field(default=None, repr=False)
+    """The replaced value, with its own `time` and `expires`. Its revisions and version are those of the change."""
+    is_previous_known: bool = field(default=False, repr=False)
+    """Whether `previous` was requested and is retained. Only then does `None` mean that the key had no value."""
 
 
 def key_order(item: Item) -> tuple[str, str]:

@@ -98,11 +98,19 @@ class OpeningWatch(Opening[Watch]):
                 yield event
 
 
-async def open_watch(client: Client, collection: str, pattern: str, *, initial: bool, after: str | None) -> Watch:
+async def open_watch(
+    client: Client, collection: str, pattern: str, *, initial: bool, after: str | None, previous: bool = False
+) -> Watch:
     partitions, places = (None, None) if after is None else _parse(after)
     lists = initial and after is None
     follower = Follower(
-        client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL
+        client,
+        collection,
+        pattern,
+        lists=lists,
+        interval=_CHECK_INTERVAL,
+        idle_interval=_IDLE_INTERVAL,
+        previous=previous,
     )
     async with follower.opening():
         if partitions not in (None, follower.partitions):

@@ -12,7 +12,7 @@ from .._compat import Unpack
 from .._lease import THIS_PROCESS
 from .._listing import PAGE, Listing, Selection, Totals
 from .._transaction import Check, Step, TransactionResult
-from .._values import Duration, Event, Item, Json, Value, Written
+from .._values import Duration, Event, Item, Json, Moment, Value, Written
 from .._waiting import iterate, run
 from .coordination import Claim, Lock
 from .following import Cache, Watch
@@ -32,12 +32,13 @@ class Collection:
         """Returns the partition of a key. The keys of a transaction must share one."""
         return run(self._core.partition(key))
 
-    def get(self, key: str, *, local: bool = False) -> Item | None:
+    def get(self, key: str, *, local: bool = False, at: Moment | None = None) -> Item | None:
         """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others.
 
         The key may also be the own name of a captured key, such as `fleet/robot7/battery`.
+        With `at`, returns the value of that time or that long ago, or raises `Compacted`.
         """
-        return run(self._core.get(key, local=local))
+        return run(self._core.get(key, local=local, at=at))
 
     def stored_key(self, name: str) -> str:
         """Returns the key under which a captured zenoh key is stored, for all other methods."""
@@ -64,9 +65,12 @@ class Collection:
         """Sets a value durably: bytes as they are, a string as text, and anything else as JSON."""
         return run(self._core.put(key, value, ttl=ttl, encoding=encoding, attachment=attachment, **options))
 
-    def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Item]:
-        """Reads many keys with few queries, and returns those that have a value. The reads are independent."""
-        return run(self._core.get_many(keys, local=local))
+    def get_many(self, keys: Iterable[str], *, local: bool = False, at: Moment | None = None) -> dict[str, Item]:
+        """Reads many keys with few queries, and returns those that have a value. The reads are independent.
+
+        With `at`, each key takes its own query, so `list` is faster for many keys.
+        """
+        return run(self._core.get_many(keys, local=local, at=at))
 
     def put_many(
         self,
@@ -167,18 +171,22 @@ class Collection:
         """Returns the largest number at a JSON pointer, or `None` if there is none."""
         return run(self._core.max(pointer, pattern, **selection))
 
-    def history(self, key: str) -> builtins.list[Event]:
-        """Returns the retained changes of a key, oldest first."""
-        return run(self._core.history(key))
+    def history(self, key: str, *, previous: bool = False) -> builtins.list[Event]:
+        """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values."""
+        return run(self._core.history(key, previous=previous))
 
-    def watch(self, pattern: str = "**", *, initial: bool = False, after: str | None = None) -> Watch:
+    def watch(
+        self, pattern: str = "**", *, initial: bool = False, after: str | None = None, previous: bool = False
+    ) -> Watch:
         """Watches the changes after this call, or after the `position` of an earlier watch.
 
         With `initial` and no position, the current values come first. If changes are no longer retained, such a watch
         lists again and returns the differences, for which it remembers every matching key. Any other watch then raises
         `Compacted`.
+
+        With `previous`, events have the values that they replaced, which takes up to one request for each.
         """
-        return Watch(run(self._core.watch(pattern, initial=initial, after=after)))
+        return Watch(run(self._core.watch(pattern, initial=initial, after=after, previous=previous)))
 
     def cache(self, pattern: str = "**") -> Cache:
         """Loads the matching keys into a local mapping that follows their changes. Returns when it is complete."""
