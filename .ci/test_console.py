@@ -318,6 +318,23 @@ def test_an_unseen_entry_is_deleted_only_on_request(page: Page, nodes: list[Node
     until(lambda: grid.collection("default").get("doomed/new") is None)
 
 
+def test_the_history_of_a_deleted_key_shows_what_was_replaced(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
+    brief = grid.create_collection("brief", partitions=1, events={"retain": {"count": 20}})
+    brief.put("old", MARKUP)
+    until(lambda: brief.put_many({f"filler/{number}": "" for number in range(20)}) and not brief.history("old"))
+    brief.transaction(then=[odgm.Delete("old"), odgm.Delete("filler/0")])
+    brief.put_many({"old": "again", "filler/0": "again"})
+    brief.delete("old")
+    page.goto(f"{nodes[0].url}/#/browse?collection=brief")
+    page.get_by_role("button", name="Show deleted keys").click()
+    page.get_by_role("table", name="Deleted").get_by_role("link").click()
+    expect(page.locator("[data-label=Replaced] > :first-child")).to_have_text(["again", "no value", MARKUP])
+
+    grid.create_collection("merged", partitions=1, replication="mst", replicas=1).put("a", "1")
+    page.goto(f"{nodes[0].url}/#/object?collection=merged&key=a")
+    expect(page.get_by_role("table", name="History").locator("th")).to_have_text(["Time", "Change", "Value", "Revision"])
+
+
 def test_ids_are_ordered_by_their_bytes(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
     ids = [f"id{start}{end}" for start in ("A", "a", "ü", "\uff21", "😀") for end in ("", "-", "0")]
     keys = [key for name in ids for key in (name, f"{name}/z")]
@@ -354,7 +371,7 @@ def test_only_what_is_shown_is_transferred(page: Page, nodes: list[Node], grid: 
     for view, text, limit in [
         ("browse?collection=default&pattern=large$*", "binary, 976.6 KiB", 5_000),
         ("object?collection=default&key=large", "The first 1.0 KiB", 300_000),
-        ("object?collection=default&key=pose", "The last 100 changes", 60_000),
+        ("object?collection=default&key=pose", "The last 100 changes", 95_000),
     ]:
         page.evaluate("performance.clearResourceTimings()")
         page.goto(f"{nodes[0].url}/#/{view}")
@@ -362,7 +379,8 @@ def test_only_what_is_shown_is_transferred(page: Page, nodes: list[Node], grid: 
         expect(page.locator("main")).not_to_contain_text("Loading")
         sizes = page.evaluate("performance.getEntriesByType('resource').map((it) => [it.name, it.decodedBodySize])")
         assert 0 < sum(size for url, size in sizes if "/odgm/" in url) < limit, sizes
-    assert [int(text.split(":")[0]) for text in page.locator("tbody code").all_inner_texts()] == [*range(149, 49, -1)]
+    values = page.locator("[data-label=Value] code").all_inner_texts()
+    assert [int(text.split(":")[0]) for text in values] == [*range(149, 49, -1)]
 
 
 def test_entries_are_listed_and_values_downloaded(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:

@@ -1,12 +1,14 @@
 // The object browser: the keys of a collection that match a pattern and a filter.
 
-import { json, selection, url } from "./api.js";
+import { json, records, selection, url } from "./api.js";
 import { card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { bytes, count, counted, preview } from "./format.js";
+import { bytes, count, counted, preview, timestamp } from "./format.js";
 import { ordered, PAGE, total } from "./listing.js";
 import { keyOf, nameOf } from "./names.js";
 
 const HEADINGS = ["Key", "Value", "#Size", "#Partition", "#Revision"];
+/** The newest changes that are searched for deleted keys: in one partition, and in all together. */
+const [SEARCHED, SEARCHED_IN_ALL] = [1000, 8000];
 
 /** @type {(context: import("./app.js").Context) => HTMLElement[]} */
 export function browse(context) {
@@ -32,9 +34,36 @@ async function find(context, typed, where) {
   const isAll = typed === "**" && !where;
   // A series is listed by its keys, not by its samples.
   const [pattern, { captured }] = selection(capture, isAll && capture?.some(({ series }) => series) ? "*" : typed);
-  const found = await keyTable({ ...context, captures: capture }, "Objects", { pattern, partitions, where, captured });
-  return found ?? empty(isAll ? "This collection is empty." : "No key matches.");
+  const [named, search] = [{ ...context, captures: capture }, { pattern, partitions, where, captured }];
+  const found = await keyTable(named, "Objects", search);
+  const onclick = async () => {
+    fill(deleted, empty("Loading…"));
+    fill(deleted, h("h2", {}, "Deleted keys"), await deletedKeys(named, search).catch(failure));
+    deleted.querySelector("a")?.focus();
+  };
+  const deleted = h("div", { class: "deleted" }, h("button", { onclick }, "Show deleted keys"));
+  return [found ?? empty(isAll ? "This collection is empty." : "No key matches."), !where && deleted];
 }
+
+/**
+ * Returns links to the keys whose last change is a delete, newest first.
+ * @type {(context: import("./app.js").Context, search: import("./listing.js").Search) => Promise<import("./dom.js").Child>}
+ */
+async function deletedKeys({ session, collection, captures, signal }, { pattern, partitions, captured }) {
+  const last = Math.min(Math.ceil(SEARCHED_IN_ALL / partitions), SEARCHED);
+  const lines = await records(url([session.root, "@ev", collection, "*", pattern], { captured, last, preview: 0, end: 1 }), signal);
+  const newest = new Map(lines.filter(({ code }) => !code).map((change) => [keyOf(change), change]));
+  const deletes = [...newest.values()].filter(({ kind }) => kind === "delete").sort((a, b) => new Date(b.time) - new Date(a.time));
+  const rows = deletes.slice(0, PAGE).map((change) => [link(captures, change), timestamp(change.time)]);
+  const isPartial = deletes.length > PAGE || lines.some((end) => end.count === last);
+  return [
+    rows.length ? table("Deleted", ["Key", "#Deleted"], rows) : empty("No deleted key was found in the history."),
+    isPartial && h("p", { class: "note" }, "This covers only the newest changes. To find older ones, search for fewer keys."),
+  ];
+}
+
+/** @type {(captures: import("./names.js").Capture[] | undefined, record: any) => HTMLElement} */
+const link = (captures, record) => h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(captures, record));
 
 /**
  * Returns a table that grows page by page, or null if no key matches.
@@ -76,6 +105,5 @@ export async function keyTable(context, label, search) {
 
 /** @type {(context: import("./app.js").Context, record: any) => import("./dom.js").Child[]} */
 function cells({ captures }, record) {
-  const link = h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(captures, record));
-  return [link, h("code", { class: "preview" }, preview(record)), bytes(record.size), record.partition, record.revision];
+  return [link(captures, record), h("code", { class: "preview" }, preview(record)), bytes(record.size), record.partition, record.revision];
 }

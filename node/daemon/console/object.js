@@ -93,12 +93,25 @@ function metadata({ headers, size }) {
 
 /** @type {(context: Context, key: string) => Promise<import("./dom.js").Child>} */
 async function history({ session, collection, signal }, key) {
-  const changes = await records(url([session.root, "@ev", collection, "*", key], { last: SHOWN_CHANGES, preview: PREVIEW_BYTES }), signal);
+  const replay = (previous) => records(url([session.root, "@ev", collection, "*", key], { last: SHOWN_CHANGES, preview: PREVIEW_BYTES, previous }), signal);
+  let hasPrevious = true;
+  const changes = await replay(1).catch((error) => {
+    // Some kinds of collections, and nodes of version 0.3, keep no replaced values.
+    if (error.code !== "UNSUPPORTED" && error.code !== "INVALID_PARAMETER") throw error;
+    hasPrevious = false;
+    return replay();
+  });
   if (!changes.length) return empty("No change of this key is retained.");
   const cells = (change) => {
     const kind = badge(change.kind, change.kind === "put" ? "" : "bad");
-    return [timestamp(change.time), kind, h("code", { class: "preview" }, preview(change)), change.revision];
+    return [timestamp(change.time), kind, h("code", { class: "preview" }, preview(change)), ...(hasPrevious ? [replaced(change)] : []), change.revision];
   };
   const note = changes.length === SHOWN_CHANGES && h("div", { class: "footer" }, empty(`The last ${SHOWN_CHANGES} changes`));
-  return [table("History", ["Time", "Change", "Value", "#Revision"], changes.reverse().map(cells)), note];
+  return [table("History", ["Time", "Change", "Value", ...(hasPrevious ? ["Replaced"] : []), "#Revision"], changes.reverse().map(cells)), note];
+}
+
+/** @type {(change: {previous?: any}) => import("./dom.js").Child} */
+function replaced({ previous }) {
+  if (!previous) return h("small", {}, h("i", {}, previous === null ? "no value" : "unknown"));
+  return [h("code", { class: "preview" }, preview(previous)), h("small", {}, `written ${timestamp(previous.time)}`)];
 }
