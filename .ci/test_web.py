@@ -329,6 +329,28 @@ def test_last_returns_the_end_of_the_retained_history(node: Node, grid: odgm.Gri
             assert (changes, end["count"], end["next"]) == (whole[-last:], len(changes), "3404")
 
 
+def test_earlier_states_and_replaced_values_are_read(node: Node, grid: odgm.Grid) -> None:
+    past = grid.create_collection("past", partitions=2, events={"retain": {"count": 20}})
+    past.put_many(dict.fromkeys("abcd", "right"))
+    past.put("a", b"\xff")
+    past.delete("a")
+    at = quote(str(past.history("a")[1].time))
+    assert node.http(f"/odgm/past/*/a?at={at}") == "right"
+    assert [it["value"] for it in lines(node, f"past/*/*?at={at}")] == ["right"] * 4
+    none, text, binary = (it["previous"] for it in lines(node, "@ev/past/*/a?previous=1"))
+    assert (none, text["value"], binary["base64"]) == (None, "right", "/w==")
+    with call(node, "GET", "/odgm/@ev/past/*/a?previous=1&preview=2&from=1", Accept="text/event-stream") as stream:
+        replaced = (json.loads(line[6:])["previous"] for line in stream if line.startswith(b"data: "))
+        assert (next(replaced), next(replaced)) == (None, text | {"value": "ri", "size": 5})
+    for wrong in "past/*/a?at=600", "past/*/*?at=2100-01-01T00:00:00Z", "@ev/past/**?previous=1":
+        assert call(node, "GET", f"/odgm/{wrong}", Accept="text/event-stream").status == 400, wrong
+
+    assert past.partition("a") == 1
+    until(lambda: past.put_many({f"a/{number}": "" for number in range(20)}) and not past.history("a"))
+    refused = call(node, "GET", f"/odgm/past/*/*?at={at}")
+    assert refused.status == 410 and "earliest" in json.load(refused)
+
+
 def test_an_invalid_request_id_is_refused(node: Node) -> None:
     for rid in "", "x" * 65:
         assert call(node, "PUT", "/odgm/default/*/a", Idempotency_Key=rid).status == 400

@@ -18,6 +18,7 @@ paths:
       parameters: &read
         - &timeout {name: timeout, in: query, description: How long the node works on the request, schema: &duration {$ref: "#/components/schemas/Duration"}}
         - &cons {name: cons, in: query, description: By default the strongest consistency of the collection, schema: {type: string, enum: [linearizable, local]}}
+        - &at {name: at, in: query, description: "Read the state of an age such as `10m`, or of an RFC 3339 time. 410 if it is not retained", schema: {type: string}}
         - {name: preview, in: query, description: Only so many bytes of the value, schema: {type: integer, minimum: 0, maximum: 8388608}}
         - &raw {name: raw, in: query, description: "ROS messages as they are stored, instead of their fields as JSON", schema: &flag {type: integer, enum: [0, 1]}}
         - &ifMatch {name: If-Match, in: header, description: "ETags or revisions, of which one must be current; `*`: the key must have a value", schema: &string {type: string}}
@@ -126,6 +127,7 @@ paths:
         - {name: last, in: query, description: Only this many of the newest results of a series, schema: {type: integer, minimum: 1}}
         - {name: step, in: query, description: One result for each such interval of a series, schema: *duration}
         - {name: of, in: query, description: The JSON pointer of the number that each interval summarizes, schema: *string}
+        - *at
         - *cons
         - *timeout
       responses: &listed
@@ -145,6 +147,7 @@ paths:
         - &changed {name: key, in: query, required: true, example: "**", description: A key or a pattern, schema: *string}
         - &from {name: from, in: query, description: "The first revision, or `now`", schema: {type: string, pattern: "^(now|[0-9]+)$"}}
         - {name: last, in: query, description: "Only the newest changes of each partition. Needs `preview`", schema: {type: integer, minimum: 1, maximum: 1000}}
+        - {name: previous, in: query, description: Add the value that each change replaced, schema: *flag}
         - *limit
         - *end
         - *keys
@@ -166,6 +169,7 @@ paths:
         - {name: heartbeat, in: query, description: "Send `live` or `stale` at once and every 5 s", schema: *flag}
         - {name: Last-Event-ID, in: header, description: Continues after this event, schema: *string}
         - {name: after, in: query, description: "The same, unless the header is given", schema: *string}
+        - {name: previous, in: query, description: "Add the value that each change replaced. Needs `preview`", schema: *flag}
         - *preview
         - *captured
         - *raw
@@ -387,6 +391,7 @@ components:
         applied: {type: string, enum: ["no", unknown], description: Whether a command took effect}
         retry: {type: boolean, description: Whether the same request may succeed later}
         rid: {type: string, description: The Idempotency-Key with which to retry}
+        earliest: {type: string, description: "The earliest possible `at`, in RFC 3339"}
         revision: *number
     Line:
       anyOf: [{$ref: "#/components/schemas/Key"}, {$ref: "#/components/schemas/End"}, {$ref: "#/components/schemas/Refusal"}]
@@ -413,6 +418,21 @@ components:
         expires_unix_ms: *number
         kind: {type: string, enum: [put, delete]}
         time: {type: [string, "null"], format: date-time}
+        previous:
+          description: The value that a change replaced, if requested. Null if the key had none, and absent if it is not known
+          oneOf: [{$ref: "#/components/schemas/Previous"}, {type: "null"}]
+    Previous:
+      type: object
+      required: [encoding, time]
+      properties:
+        value: {type: string, description: A value that is UTF-8}
+        base64: {type: string, description: Any other value}
+        size: *number
+        encoding: *string
+        ros_type: *string
+        decode_error: *string
+        expires_unix_ms: *number
+        time: {type: [string, "null"], format: date-time, description: When the value was written}
     End:
       type: object
       required: [code, collection, partition, partitions, incarnation, revision, count]
