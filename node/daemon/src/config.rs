@@ -41,6 +41,7 @@ pub(crate) mod remote;
 pub(crate) mod secret;
 mod slips;
 mod storage;
+mod stored_files;
 mod sync;
 mod unusable_ports;
 
@@ -66,6 +67,7 @@ pub use storage::{
     DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, Salvage, SnapshotOptions,
     StorageOptions,
 };
+pub use stored_files::FilesSection;
 pub use sync::{SYNC_STATE, SyncDirection, SyncOptions, SyncSide, id_prefix};
 
 /// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
@@ -91,6 +93,8 @@ pub struct Configuration {
     pub raft: RaftOptions,
     /// Limits on the resources that clients may use.
     pub limits: LimitOptions,
+    /// The cleanup of [stored files](../build/files.md#cleanup).
+    pub files: FilesSection,
     /// Collections to create at any start if they are missing, unless they were explicitly deleted.
     /// Differences from existing collections are reported, never applied. Defaults to a single collection,
     /// `default`, with one replica.
@@ -125,6 +129,7 @@ impl Default for Configuration {
             storage: StorageOptions::default(),
             raft: RaftOptions::default(),
             limits: LimitOptions::default(),
+            files: FilesSection::default(),
             collections: vec![default_collection()],
             sync: Vec::new(),
             mirror: Vec::new(),
@@ -192,6 +197,7 @@ struct Written {
     storage: StorageSection,
     raft: RaftOptions,
     limits: LimitOptions,
+    files: FilesSection,
     collections: Vec<CollectionDefinition>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sync: Vec<SyncOptions>,
@@ -219,6 +225,7 @@ impl From<Configuration> for Written {
             storage,
             raft,
             limits,
+            files,
             collections: _,
             sync,
             mirror,
@@ -229,14 +236,39 @@ impl From<Configuration> for Written {
             memory_bytes,
         } = config;
         let storage = StorageSection::of(storage, salvage, memory_bytes);
-        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync, mirror }
+        Written {
+            node,
+            cluster,
+            zenoh,
+            access,
+            http,
+            storage,
+            raft,
+            limits,
+            files,
+            collections,
+            sync,
+            mirror,
+        }
     }
 }
 
 impl From<Written> for Configuration {
     fn from(written: Written) -> Self {
-        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections, sync, mirror } =
-            written;
+        let Written {
+            node,
+            cluster,
+            zenoh,
+            access,
+            http,
+            storage,
+            raft,
+            limits,
+            files,
+            collections,
+            sync,
+            mirror,
+        } = written;
         let (storage, salvage, memory_bytes) = storage.into_parts();
         let (access, fixed_roles) = access.map(AccessSection::into_parts).unzip();
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
@@ -255,6 +287,7 @@ impl From<Written> for Configuration {
             storage,
             raft,
             limits,
+            files,
             collections,
             sync,
             mirror,

@@ -8,6 +8,7 @@ mod claim;
 pub mod clock;
 pub mod command;
 mod fields;
+pub mod file;
 mod filter;
 mod gate;
 pub mod handoff;

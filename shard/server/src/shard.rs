@@ -16,6 +16,7 @@ mod checks;
 mod deadline;
 mod declarations;
 pub mod events;
+mod files;
 mod handler;
 mod handover;
 mod held_deltas;
@@ -198,6 +199,7 @@ impl<R: Runtime> ObjectShard<R> {
             series,
             deadlines: events.earliest_deadline(),
             waiters: events.waiters(),
+            files: events.files(),
             order: order::WriteOrder::default(),
             views: Arc::default(),
             formats: formats.clone(),

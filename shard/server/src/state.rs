@@ -4,6 +4,7 @@
 //! command, so all replicas that apply the same log hold the same state.
 
 pub mod census;
+mod chunks;
 mod coordination;
 #[doc(hidden)]
 pub mod counters;

@@ -351,6 +351,7 @@ impl Configuration {
         );
         faults.between("limits.rid_window", limits.rid_window, Period::from_secs(1), Period::from_secs(DAY));
         faults.between("limits.replicas_per_node", limits.replicas_per_node, 1, 65_536);
+        faults.between("files.grace", self.files.grace, Period::from_secs(1), Period::from_secs(30 * DAY));
     }
 
     fn check_collections(&self, faults: &mut Faults) {

@@ -155,6 +155,7 @@ impl Configuration {
     pub fn shard_limits(&self) -> Limits {
         let mut limits = Limits::default();
         limits.value_bytes = self.limits.value_bytes.bytes();
+        limits.file_grace = self.files.grace.duration();
         limits
     }
 

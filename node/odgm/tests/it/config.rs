@@ -299,6 +299,7 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("limits.rid_window", "60", Some("1ms")),
     ("limits.slow_request", "100", None),
     ("limits.replicas_per_node", "all", Some("0")),
+    ("files.grace", "60", Some("1ms")),
 ];
 
 /// Formats the key `a.b.c` and a value as nested YAML.

@@ -43,6 +43,8 @@ pub struct Limits {
     pub timeout: Duration,
     /// Default timeout for the replies of a list, which are sent only as fast as the caller reads them.
     pub list_timeout: Duration,
+    /// How long the unused chunks of a file are kept, `files.grace`.
+    pub file_grace: Duration,
     /// Whether the collection is being restored, in which case only the requests of the restore are served.
     pub is_restoring: bool,
     /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
@@ -84,6 +86,7 @@ impl Default for Limits {
             quota: Quota::default(),
             timeout: Duration::from_secs(5),
             list_timeout: Duration::from_secs(60),
+            file_grace: Duration::from_secs(3600),
             is_restoring: false,
             is_rewound: false,
             era: None,

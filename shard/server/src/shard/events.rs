@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::deadline::EarliestDeadline;
+use super::files::FileUse;
 use super::metrics::ShardMetrics;
 use super::waiters::Waiters;
 use crate::planted::{Bug, planted};
@@ -60,6 +61,7 @@ pub struct EventManager {
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Vec<Change>>>>,
     earliest_deadline: Arc<EarliestDeadline>,
     waiters: Arc<Waiters>,
+    files: Arc<FileUse>,
 }
 
 impl Debug for EventManager {
@@ -95,6 +97,7 @@ impl EventManager {
             receiver: Mutex::new(Some(receiver)),
             earliest_deadline: Arc::default(),
             waiters: Arc::default(),
+            files: Arc::default(),
         })
     }
 
@@ -109,6 +112,7 @@ impl EventManager {
     pub(crate) fn set_serving(&self, serving: bool) {
         self.watched.send_replace(serving);
         self.waiters.set_serving(serving);
+        self.files.set_serving(serving);
         let before = self.serving.swap(serving, Ordering::SeqCst);
         if serving && !before {
             self.epoch.fetch_add(1, Ordering::SeqCst);
@@ -150,11 +154,17 @@ impl EventManager {
         self.waiters.clone()
     }
 
+    /// Returns the tracker of the files that applied changes concern.
+    pub(super) fn files(&self) -> Arc<FileUse> {
+        self.files.clone()
+    }
+
     fn enqueue(&self, mut changes: Vec<Change>) {
         changes.retain(|change| change.revision > 0);
         self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.earliest_deadline.note(&changes);
         self.waiters.notify(&changes);
+        self.files.note_changes(&changes);
         if !self.publishes() || changes.is_empty() {
             return;
         }

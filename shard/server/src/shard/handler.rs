@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::budget::{Budget, Limits};
 use super::deadline::EarliestDeadline;
+use super::files::FileUse;
 use super::held_views::HeldViews;
 use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
@@ -59,6 +60,7 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) series: Arc<Series>,
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) waiters: Arc<Waiters>,
+    pub(super) files: Arc<FileUse>,
     pub(super) order: WriteOrder,
     pub(super) views: Arc<HeldViews>,
     /// The formats that all nodes can read.

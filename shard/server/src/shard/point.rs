@@ -32,6 +32,7 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Serves a single-key read from a view. May block on disk I/O.
     pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
+        self.files.note_read(&point.key, query.attachment.as_deref());
         let found = match &point.transfer {
             Some(transfer) => {
                 self.send_delta(view, &point.key, transfer, &query).map(|payload| reply_to(&query, payload))

@@ -4,6 +4,7 @@
 //!
 //! Which replicas run the upkeep depends on the kind of replication ([`MaintainedBy`]).
 
+mod chunks;
 mod expiry;
 mod replica;
 mod samples;
@@ -12,10 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures_util::future::select;
 use openraft_rt::Instant as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::chunks::ChunkRemoval;
 use self::expiry::Expiry;
 use self::replica::Replica;
 use self::samples::SampleRemoval;
@@ -56,6 +59,7 @@ pub(super) struct UpkeepTask {
     events: Arc<EventManager>,
     expiry: Expiry,
     samples: SampleRemoval,
+    chunks: ChunkRemoval,
     settings: watch::Receiver<Settings>,
     /// The settings that the state is known to have.
     configured: Option<Settings>,
@@ -100,6 +104,8 @@ impl UpkeepTask {
         let expiry =
             Expiry::new(replica.clone(), encoder.clone(), series.clone(), events.earliest_deadline());
         let samples = SampleRemoval::new(replica.clone(), series.clone(), encoder.shard().partitions);
+        let chunks =
+            ChunkRemoval { replica: replica.clone(), files: events.files(), limits: handler.limits.clone() };
         UpkeepTask {
             replica,
             maintained_by,
@@ -108,6 +114,7 @@ impl UpkeepTask {
             events,
             expiry,
             samples,
+            chunks,
             settings: handler.settings.clone(),
             configured: None,
             formats: handler.formats.clone(),
@@ -127,7 +134,8 @@ impl UpkeepTask {
 
     /// Runs until `stop` is cancelled or the replica stops.
     pub(super) async fn run<R: Runtime>(mut self, stop: CancellationToken) {
-        let _ = stop.run_until_cancelled(self.maintain::<R>()).await;
+        let chunks = Box::pin(self.chunks.clone().run::<R>());
+        let _ = stop.run_until_cancelled(select(Box::pin(self.maintain::<R>()), chunks)).await;
         self.views.close();
     }
 

@@ -9,10 +9,11 @@ use serde_json::Value;
 use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 18] = [
+const SOURCES: [&str; 19] = [
     "node/daemon/src/config.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
+    "node/daemon/src/config/stored_files.rs",
     "node/daemon/src/config/sync.rs",
     "node/daemon/src/config/mirror.rs",
     "node/daemon/src/config/access.rs",

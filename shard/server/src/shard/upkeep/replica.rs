@@ -29,7 +29,11 @@ impl Replica {
     }
 
     pub(super) async fn propose<R: Runtime>(&self, upkeep: Upkeep) -> Result<()> {
-        let command = Command { rid: None, operation: Operation::Upkeep(upkeep) };
+        self.write::<R>(Operation::Upkeep(upkeep)).await
+    }
+
+    pub(super) async fn write<R: Runtime>(&self, operation: Operation) -> Result<()> {
+        let command = Command { rid: None, operation };
         match R::timeout(COMMAND_TIMEOUT, self.0.write(command)).await {
             Ok(outcome) => outcome.map(drop),
             Err(_) => Err(Error::Timeout(COMMAND_TIMEOUT)),

@@ -1,0 +1,82 @@
+//! What the serving replica knows about the use of its files. Applied changes and reads update it, and the upkeep
+//! acts on it. It is only in memory, because a reader may have no permission to write a lease.
+
+pub(super) mod grace;
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, chunk_hash};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey};
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use self::grace::Grace;
+use crate::state::{Change, ChangeKind};
+
+#[derive(Debug, Default)]
+pub(super) struct FileUse(Mutex<Files>);
+
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    /// Whether this process has seen a file in the partition.
+    pub(super) has_files: bool,
+    /// `None` unless this replica is serving.
+    pub(super) search: Option<Search>,
+    /// The objects that may have chunks.
+    pub(super) known: BTreeMap<ObjectId, Grace>,
+}
+
+/// The progress of the search for the files from before this replica was serving.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Search {
+    NotStarted,
+    /// Continues at this id, if the partition has files.
+    From(ObjectId),
+    Complete,
+}
+
+impl FileUse {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Files> {
+        self.0.lock().unpoisoned()
+    }
+
+    pub(super) fn set_serving(&self, serving: bool) {
+        let mut files = self.lock();
+        if serving != files.search.is_some() {
+            files.search = serving.then_some(Search::NotStarted);
+            files.known.clear();
+        }
+    }
+
+    pub(super) fn note_changes(&self, changes: &[Change]) {
+        let mut files = self.lock();
+        for Change { key, kind, .. } in changes {
+            let value = if let ChangeKind::Put(value) = kind { Some(value) } else { None };
+            let chunk = value.and_then(|_| chunk_hash(key));
+            if chunk.is_some() || value.is_some_and(|value| value.encoding == FILE_ENCODING) {
+                files.has_files = true;
+                if files.search.is_some() {
+                    files.known.entry(key.object.clone()).or_default();
+                }
+            }
+            match (files.known.get_mut(&key.object), chunk) {
+                (Some(grace), Some(chunk)) => grace.note_upload(chunk),
+                (Some(grace), None) if key.entry.is_none() => {
+                    let manifest = value.and_then(|value| Manifest::of(key, value));
+                    grace.note_commit(&manifest.map(|manifest| manifest.chunks).unwrap_or_default());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The attachment of a download's query is the revision at which it has read the manifest.
+    pub(super) fn note_read(&self, key: &ObjectKey, attachment: Option<&[u8]>) {
+        let Some(chunk) = chunk_hash(key) else { return };
+        let mut files = self.lock();
+        files.has_files = true;
+        if let Some(grace) = files.known.get_mut(&key.object) {
+            grace.note_read(chunk, attachment.and_then(|text| str::from_utf8(text).ok()?.parse().ok()));
+        }
+    }
+}
