@@ -53,6 +53,12 @@ pub enum ClientError {
     /// Events arrived faster than they were consumed, and some were lost.
     #[error("events were lost: they arrived faster than they were consumed")]
     Lagged,
+    /// A local file could not be read or written, or changed during its upload.
+    #[error("{0}")]
+    LocalFile(String),
+    /// A stored file has an invalid manifest or a wrong hash.
+    #[error("{0}")]
+    DamagedFile(String),
     /// The session failed.
     #[error(transparent)]
     Transport(#[from] odgm_transport::Error),
