@@ -4,6 +4,7 @@ mod attempt;
 mod check;
 mod compare;
 mod continuity;
+mod files;
 mod options;
 mod partition;
 mod pools;

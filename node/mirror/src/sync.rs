@@ -6,6 +6,7 @@ mod attempt;
 mod changes;
 mod conflicts;
 mod deferred;
+mod files;
 mod merge;
 mod pair;
 mod plan;

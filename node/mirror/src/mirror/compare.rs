@@ -11,6 +11,7 @@ use odgm_shard_client::{Found, Listed, Lister};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::files::ManifestLast;
 use crate::end::{End, next_page};
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::now_unix_ms;
@@ -241,11 +242,12 @@ pub(super) struct Comparison {
     rewritten: Option<ObjectId>,
     /// The object that was deleted last, with all its entries.
     deleted: Option<ObjectId>,
+    files: ManifestLast,
 }
 
 impl Comparison {
     pub(super) fn new(wanted: Wanted, present: Present) -> Self {
-        Comparison { wanted, present, rewritten: None, deleted: None }
+        Comparison { wanted, present, rewritten: None, deleted: None, files: ManifestLast::default() }
     }
 
     /// Returns the next writes, or `None` at the end. `examined` sees every key of the source. After an error,
@@ -257,14 +259,18 @@ impl Comparison {
         let mut writes = Vec::new();
         // The writes of a page are returned before the next page is read, which bounds their size.
         while writes.len() < WRITES && (writes.is_empty() || !self.wanted.needs_page()) {
-            match self.next_pair().await? {
-                Some(Pair::Extra(key)) => writes.extend(self.delete(key)),
+            let write = match self.next_pair().await? {
+                Some(Pair::Extra(key)) => self.delete(key),
                 Some(Pair::Wanted(listed, present)) => {
                     examined(&listed);
-                    writes.extend(self.put(listed, present));
+                    self.put(listed, present)
                 }
-                None => break,
-            }
+                None => {
+                    self.files.finish(&mut writes);
+                    break;
+                }
+            };
+            self.files.pass(write, &mut writes);
         }
         Ok((!writes.is_empty()).then_some(writes))
     }

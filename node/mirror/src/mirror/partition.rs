@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::compare::{Comparison, Present, Reading, Wanted};
 use super::continuity::{Break, NewReplica};
+use super::files;
 use super::pools::Pools;
 use super::prepare::{Plan, Prepared};
 use super::repair::Repairs;
@@ -260,7 +261,7 @@ impl<'a> Track<'a> {
             };
             while let Some(writes) = comparison.next(&mut examined).await? {
                 status.count_writes(&writes);
-                loader.write(writes).await.at(Side::Target)?;
+                files::write(loader, [source, target], writes).await?;
             }
             Ok(())
         };
@@ -302,7 +303,8 @@ impl<'a> Track<'a> {
             events.iter().for_each(|event| self.repairs.note_change(event, position));
             let writes: Vec<Write> = events.into_iter().map(Write::from).collect();
             status.count_writes(&writes);
-            let write = async |loader: &mut Loader| loader.write(writes).await.at(Side::Target);
+            let ends = [&self.prepared.source, &self.prepared.target];
+            let write = async |loader: &mut Loader| files::write(loader, ends, writes).await;
             self.pools.following.write((&self.prepared.target, status), write).await?;
             let objects = self.repairs.take(now_unix_ms());
             self.repair(objects, &position.incarnation).await?;
@@ -338,7 +340,7 @@ impl<'a> Track<'a> {
         let write = async |loader: &mut Loader| {
             while let Some(writes) = all.try_next().await? {
                 self.plan.status.count_writes(&writes);
-                loader.write(writes).await.at(Side::Target)?;
+                files::write(loader, [source, target], writes).await?;
             }
             Ok(())
         };

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_shard_protocol::model::file::FILE_ENCODING;
 use odgm_shard_protocol::object::Value;
 use odgm_shard_server::codec;
 use serde::{Deserialize, Serialize};
@@ -151,7 +152,8 @@ fn members(text: &str) -> Option<BTreeMap<String, &RawValue>> {
 
 /// Returns the text of a value whose members can be merged.
 fn object(value: &Value) -> Option<&str> {
-    str::from_utf8(&value.payload).ok().filter(|text| value.size() <= MAX_BYTES && members(text).is_some())
+    let is_unit = value.size() > MAX_BYTES || value.encoding == FILE_ENCODING;
+    str::from_utf8(&value.payload).ok().filter(|text| !is_unit && members(text).is_some())
 }
 
 #[cfg(test)]

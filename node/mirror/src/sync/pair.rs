@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use odgm_shard_client::copy::{Follower, Write};
 use odgm_shard_client::{ClientError, Condition, Consistency, Edit, Found, Listed, Place, Put, Selected};
+use odgm_shard_protocol::model::file::{Manifest, chunk_hash};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Value};
 use odgm_shard_protocol::protocol::parameters::hex_16;
 use odgm_shard_protocol::protocol::transfer::Comparison;
@@ -16,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::conflicts;
 use super::deferred::Deferred;
+use super::files::copy_chunks;
 use super::merge::Loss;
 use super::plan::Step;
 use super::queue::{Change, Queue};
@@ -105,6 +107,9 @@ impl<'a> Pair<'a> {
 
     /// Queues a key that has changed on one side, or was found there.
     pub(super) fn note(&self, side: SyncSide, key: ObjectKey, revision: u64, is_written: bool) {
+        if chunk_hash(&key).is_some() {
+            return;
+        }
         let mut change = Change { after: self.polled.get(), ..Change::default() };
         change.revisions[side as usize] = revision;
         change.is_written[side as usize] = is_written;
@@ -267,7 +272,9 @@ impl Clusters for Pair<'_> {
             if page.incarnation != end.identity.meta.incarnation {
                 return Err(end.side.problem(Retry::NewAttempt, "the collection has a new incarnation"));
             }
-            keys.extend(page.objects.into_iter().map(|listed| listed.key));
+            keys.extend(
+                page.objects.into_iter().map(|listed| listed.key).filter(|key| chunk_hash(key).is_none()),
+            );
         }
         Ok(keys)
     }
@@ -284,6 +291,14 @@ impl Clusters for Pair<'_> {
         replaced: Option<&Value>,
     ) -> Result<Written, Problem> {
         let (end, partition) = self.locate(step.side, &key.object);
+        if let Some(manifest) = step.value.as_ref().and_then(|value| Manifest::of(key, value)) {
+            self.step_aside(key);
+            let missing = end.client.missing_chunks(&end.name, &key.object, &manifest).await.at(end.side)?;
+            if !missing.is_empty() {
+                let source = self.ends[step.side.other() as usize].side;
+                return Box::pin(copy_chunks(self, (&key.object, missing), step, source)).await;
+            }
+        }
         let done = match self.send(key, step, &rid.simple().to_string(), payload(replaced)).await {
             // A delta that is repeated after its base has changed is another command. The history has the outcome.
             Err(ClientError::Refused(refused)) if refused.facts.contains_key("rid_reused") => {

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::deferred::Cause;
+use super::files::MISSING_CHUNK;
 use super::pair::{Pair, concerns_key};
 use super::positions::{ALL, Positions};
 use super::queue::{Change, Pause};
@@ -260,7 +261,9 @@ impl<'a> Rounds<'a> {
             Ok(Outcome::Busy) => queue.pause(&key, Pause::Busy, now),
             Ok(Outcome::Expiring) => queue.pause(&key, Pause::Expiring, now + millis(MOMENT)),
             Err(problem) => match &*problem.error {
-                Error::Refused(error) if concerns_key(error.code) => {
+                Error::Refused(error)
+                    if concerns_key(error.code) || error.facts.contains_key(MISSING_CHUNK) =>
+                {
                     queue.pause(
                         &key,
                         Pause::Refused,
