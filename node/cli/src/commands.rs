@@ -13,6 +13,7 @@ mod demo;
 mod description;
 mod doctor;
 mod export;
+mod file;
 mod fleet;
 pub(crate) mod fuzz;
 mod health;
@@ -88,7 +89,7 @@ fn run(cli: Cli) -> u8 {
     // A large write to a frozen node blocks one of zenoh's sending threads.
     let loads = matches!(
         &cli.command,
-        Command::Import(_) | Command::Restore(_) | Command::Mirror(_) | Command::Sync(_)
+        Command::Import(_) | Command::Restore(_) | Command::Mirror(_) | Command::Sync(_) | Command::File(_)
     );
     if (serves || loads)
         && let Err(error) = odgm_transport::zenoh::prepare_runtime()
@@ -135,6 +136,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Recover(recover) => recover::run(&common, recover).await?,
         Command::Import(import) => import::run(&common, import).await?,
         Command::Export(export) => export::run(&common, export).await?,
+        Command::File(file) => Box::pin(file::run(&common, file)).await?,
         Command::Mirror(mirror) => mirror::run(&common, mirror).await?,
         Command::Sync(sync) => Box::pin(mirror::sync::run(&common, sync)).await?,
         Command::Lock(lock) => return lock::run(&common, lock).await,
@@ -142,6 +144,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
         command => {
             match &command {
+                Command::Put(put) => objects::check_put(put)?,
                 Command::Delete(delete) => objects::check_delete(delete)?,
                 Command::Collection(Collection::Delete { name, yes: false, .. }) => {
                     administration::ask_before_delete(name)?;
@@ -223,6 +226,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         | Command::Recover(_)
         | Command::Import(_)
         | Command::Export(_)
+        | Command::File(_)
         | Command::Mirror(_)
         | Command::Sync(_)
         | Command::Lock(_)

@@ -4,6 +4,7 @@ mod administration;
 mod backup;
 mod contexts;
 mod dashes;
+mod file;
 mod fleet;
 mod groups;
 mod help;
@@ -38,6 +39,7 @@ use crate::output::Format;
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot, Status};
 pub(super) use backup::{Backup, Restore};
 pub(super) use contexts::{Context, file as contexts_file};
+pub(super) use file::{FileCommand, FileEnds};
 pub(super) use fleet::Fleet;
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
@@ -215,6 +217,9 @@ pub enum Command {
         #[arg(value_parser = collection)]
         collection: CollectionName,
     },
+    /// Upload and download large files, such as maps and models.
+    #[command(subcommand)]
+    File(FileCommand),
     /// Load objects from CSV or JSON lines.
     Import(Import),
     /// Write the objects of a collection as JSON lines, CSV or MCAP.

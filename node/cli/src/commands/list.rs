@@ -2,7 +2,8 @@
 
 use odgm_node_daemon::json::sample_time;
 use odgm_node_daemon::topics::Decoded;
-use odgm_shard_client::{self as client, Find, GridClient, Lister, Selected, Totals};
+use odgm_shard_client::{self as client, Find, GridClient, Listed, Lister, Selected, Totals};
+use odgm_shard_protocol::model::file::{chunk_hash, chunk_pattern};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::arguments::{Consistency, List};
@@ -38,7 +39,8 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     if let Some(key) = list.pattern.key() {
         what.partition = Some(client.partition(collection, &key.key.object).await?);
     }
-    what.values = list.values;
+    let is_file = !is_total && has_chunks(client, &list, &what).await?;
+    what.values = list.values && !is_file;
     what.find = list.index.map(|index| Find { index, eq: list.eq, ge: list.ge, lt: list.lt });
     what.page = list.limit.filter(|_| list.pattern.captured.is_none()).unwrap_or(PAGE).clamp(1, PAGE);
     let conditions = list.conditions.iter().flat_map(|filter| filter.conditions()).cloned();
@@ -64,6 +66,10 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     while left > 0 {
         let Some(mut page) = lister.next_page().await? else { break };
         page.objects.retain(|listed| list.pattern.selects(&listed.key));
+        if is_file {
+            page.objects =
+                without_chunks(client, &list.pattern.collection, page.objects, list.values).await?;
+        }
         if names.is_series() && names.wanted_topic().is_some() {
             page.objects.retain(|listed| listed.key.entry.is_some());
         }
@@ -99,6 +105,32 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     }
     warn_of_undecodable(&lister);
     Ok(())
+}
+
+/// Returns whether the list shows one object, which has chunks.
+async fn has_chunks(client: &GridClient, list: &List, what: &Selected) -> Result<bool, Failure> {
+    let Some(object) = list.pattern.key().filter(|it| it.key.entry.is_none()) else { return Ok(false) };
+    let mut chunks =
+        client.list(Selected { pattern: chunk_pattern(&object.key.object), page: 1, ..what.clone() });
+    Ok(Box::pin(chunks.next_page()).await?.is_some_and(|page| !page.objects.is_empty()))
+}
+
+/// Drops the chunks from a page of keys, and reads only the values of the others.
+async fn without_chunks(
+    client: &GridClient,
+    collection: &CollectionName,
+    keys: Vec<Listed>,
+    values: bool,
+) -> Result<Vec<Listed>, Failure> {
+    let mut others = Vec::new();
+    for Listed { key, found } in keys.into_iter().filter(|listed| chunk_hash(&listed.key).is_none()) {
+        let found = match values {
+            true => Box::pin(client.find(collection, &key, client::Consistency::Strongest)).await?,
+            false => Some(found),
+        };
+        others.extend(found.map(|found| Listed { key, found }));
+    }
+    Ok(others)
 }
 
 fn warn_of_undecodable(lister: &Lister<'_>) {

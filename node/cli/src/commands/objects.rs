@@ -5,14 +5,16 @@ use std::path::Path;
 
 use odgm_node_daemon::topics::Decoded;
 use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient};
+use odgm_shard_protocol::model::file::MAX_VALUE_BYTES;
 use odgm_shard_protocol::object::{ObjectId, Partition};
+use odgm_shard_protocol::protocol::limits::check_encoding;
 use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
 use odgm_shard_protocol::text;
 use serde_json::{Value, json};
 
 use super::arguments::{Delete, Get, Increment, KeyArgument, Merge, PatternArgument, Put, Touch, Txn};
 use super::list::{consistency, selected};
-use super::messages;
+use super::{messages, progress};
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
@@ -53,14 +55,37 @@ async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgume
     }
 }
 
+/// Refuses an oversized file before a session is opened.
+pub(super) fn check_put(put: &Put) -> Result<(), Failure> {
+    let file = put.file.as_ref().and_then(|path| path.metadata().ok());
+    check_size(file.map_or(0, |file| file.len()), MAX_VALUE_BYTES)
+}
+
+fn check_size(bytes: u64, limit: u64) -> Result<(), Failure> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    let message =
+        format!("the value is larger than {}; store it with `odgm file put`", progress::size(limit));
+    Err(ClientError::Refused(Refusal::new(Code::TooLarge, message).with("limit", limit)).into())
+}
+
 pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result<(), Failure> {
     let value = argument_or_file(put.value, put.file.as_deref())?;
+    let bytes = value.len() as u64;
     Box::pin(messages::check_put(client, &put.key, &value)).await?;
     let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
+    check_encoding(&put.encoding).map_err(ClientError::Refused)?;
     let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
     let KeyArgument { collection, key, .. } = &put.key;
-    let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await?;
-    acknowledged(format, &done)
+    let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await;
+    // The collection or its node may have a lower limit.
+    if let Err(ClientError::Refused(refused)) = &done
+        && refused.code == Code::TooLarge
+    {
+        check_size(bytes, refused.facts.get("limit").and_then(Value::as_u64).unwrap_or(u64::MAX))?;
+    }
+    acknowledged(format, &done?)
 }
 
 pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {
@@ -217,6 +242,10 @@ async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Resul
 }
 
 fn argument_or_file(argument: Option<String>, file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    let read = |path: &Path| {
+        let bytes = read_up_to(path, MAX_VALUE_BYTES + 1)?;
+        check_size(bytes.len() as u64, MAX_VALUE_BYTES).map(|()| bytes)
+    };
     match (argument, file) {
         (_, Some(path)) => read(path),
         (Some(value), None) if value == "-" => read(Path::new("-")),
@@ -227,11 +256,15 @@ fn argument_or_file(argument: Option<String>, file: Option<&Path>) -> Result<Vec
 
 /// Reads a file, or stdin for `-`.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    read_up_to(path, u64::MAX)
+}
+
+fn read_up_to(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let outcome = if path.as_os_str() == "-" {
-        std::io::stdin().lock().read_to_end(&mut bytes)
+        std::io::stdin().lock().take(limit).read_to_end(&mut bytes)
     } else {
-        std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
+        std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
     };
     outcome.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
     Ok(bytes)

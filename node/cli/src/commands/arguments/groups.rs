@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run a node", &["demo", "start", "config"]),
     ("Read and write", &["get", "put", "delete", "list", "merge", "increment", "touch", "txn"]),
     ("Follow and coordinate", &["watch", "history", "lock", "put-back"]),
-    ("Move data", &["sync", "mirror", "fleet", "import", "export"]),
+    ("Move data", &["file", "sync", "mirror", "fleet", "import", "export"]),
     ("Administer a cluster", &["status", "collection", "cluster", "node", "shard", "meta", "access"]),
     ("Back up and repair", &["backup", "restore", "snapshot", "doctor", "recover"]),
     ("Tools", &["bench", "completions", "man", "kubernetes"]),
