@@ -379,6 +379,27 @@ def test_entries_are_listed_and_values_downloaded(page: Page, nodes: list[Node],
         assert (download.value.suggested_filename, download.value.path().read_bytes()) == (name, content)
 
 
+def test_a_file_is_downloaded_and_its_chunks_are_not_listed(
+    page: Page, nodes: list[Node], grid: odgm.Grid, tmp_path: Path
+) -> None:
+    (source := tmp_path / "map").write_bytes(os.urandom(1 << 20))
+    maps = grid.create_collection("maps", partitions=1, limits={"value_bytes": "16KiB"})
+    sha256 = maps.put_file("hall", source).sha256
+    maps.put("hall/zone", "north")
+    page.goto(f"{nodes[0].url}/#/browse?collection=maps")
+    expect(page.get_by_role("table", name="Objects").locator("a")).to_have_text(["hall", "hall/zone"])
+    page.get_by_role("link", name="hall", exact=True).click()
+    for _ in "as a link", "with a login":
+        expect(page.locator("pre.value")).to_have_text(f"SHA-256 {sha256}")
+        with page.expect_download() as download:
+            page.get_by_text("Download", exact=True).click()
+        assert download.value.suggested_filename == "hall.bin"
+        assert download.value.path().read_bytes() == source.read_bytes()
+        page.evaluate("sessionStorage.setItem('odgm.authorization', 'Bearer any')")
+        page.reload()
+    grid.delete_collection("maps")
+
+
 def test_only_raster_images_of_a_sane_size_are_drawn(page: Page, nodes: list[Node], grid: odgm.Grid) -> None:
     drawing = '<svg xmlns="http://www.w3.org/2000/svg" onload="alert(1)"/>'
     for key, value, encoding, text, images in [

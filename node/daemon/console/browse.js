@@ -2,6 +2,7 @@
 
 import { json, selection, url } from "./api.js";
 import { card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
+import { describeFile } from "./file.js";
 import { bytes, count, counted, preview } from "./format.js";
 import { ordered, PAGE, total } from "./listing.js";
 import { keyOf, nameOf } from "./names.js";
@@ -77,5 +78,6 @@ export async function keyTable(context, label, search) {
 /** @type {(context: import("./app.js").Context, record: any) => import("./dom.js").Child[]} */
 function cells({ captures }, record) {
   const link = h("a", { href: route("object", { collection: record.collection, key: keyOf(record) }) }, nameOf(captures, record));
-  return [link, h("code", { class: "preview" }, preview(record)), bytes(record.size), record.partition, record.revision];
+  const [value, size] = record.encoding === "odgm/file" ? ["file", describeFile({ text: record.value }).size] : [preview(record), bytes(record.size)];
+  return [link, h("code", { class: "preview" }, value), size, record.partition, record.revision];
 }

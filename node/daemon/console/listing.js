@@ -23,7 +23,7 @@ function read({ session, collection, signal }, { pattern, where, captured }, par
 /** @type {(context: Context, search: Search, partition: number | "*", parameters: object) => Promise<Run[]>} */
 async function readRuns(context, search, partition, parameters) {
   const [runs, keys] = [[], []];
-  for (const record of await read(context, search, partition, { end: 1, preview: PREVIEW_BYTES, ...parameters })) {
+  for (const record of await read(context, search, partition, { end: 1, skip_chunks: 1, preview: PREVIEW_BYTES, ...parameters })) {
     if (record.code) runs.push({ keys: keys.splice(0), end: record });
     else keys.push({ ...record, order: sortable(record.object) });
   }

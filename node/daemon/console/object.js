@@ -4,6 +4,7 @@ import { json, records, url } from "./api.js";
 import { keyTable } from "./browse.js";
 import { badge, card, empty, facts, failure, fill, h, route, table } from "./dom.js";
 import { deletion, editor } from "./editor.js";
+import { describeFile, fileDownload, isFile } from "./file.js";
 import { bytes, PREVIEW_BYTES, preview, timestamp } from "./format.js";
 import { capturesOf, ownName } from "./names.js";
 import { series } from "./series.js";
@@ -68,24 +69,27 @@ async function show(context, key, stored, place) {
     actions.replaceWith(deletion(context, key, stored));
     place.querySelector("[type=button]").focus();
   };
-  const save = h("button", { onclick: async () => fill(notice, await download(context, key, stored).catch(failure)) }, "Download");
+  const file = isFile(key, stored) ? describeFile(stored) : null;
+  const onclick = async () => fill(notice, await download(context, key, stored).catch(failure));
+  const save = file ? fileDownload(context, key, notice) : h("button", { onclick }, "Download");
   // A text area would change the line ends.
-  const isEditable = stored.text !== null && isWhole(stored) && !stored.text.includes("\r");
+  const isEditable = !file && stored.text !== null && isWhole(stored) && !stored.text.includes("\r");
   if (session.data === "read_write" && may_query) {
     fill(actions, isEditable && h("button", { onclick: edit }, "Edit"), save, h("button", { class: "danger", onclick: remove }, "Delete"));
   } else {
     fill(actions, save, h("small", {}, may_query ? "Read-only. Set http.data to true to edit." : "You may not change this key."));
   }
-  fill(place, metadata(stored), stored.mismatch && failure(stored.mismatch), display(context, key, stored), actions, notice);
+  const content = file?.hash ?? display(context, key, stored);
+  fill(place, metadata(stored, file?.size ?? bytes(stored.size)), stored.mismatch && failure(stored.mismatch), content, actions, notice);
 }
 
-/** @type {(stored: import("./stored.js").Stored) => HTMLElement} */
-function metadata({ headers, size }) {
+/** @type {(stored: import("./stored.js").Stored, size: string) => HTMLElement} */
+function metadata({ headers }, size) {
   const expires = Number(headers.get("Odgm-Expires-Unix-Ms"));
   return facts([
     ["Revision", headers.get("Odgm-Revision")],
     ["Version", headers.get("Odgm-Version") ?? "–"],
-    ["Size", bytes(size)],
+    ["Size", size],
     headers.has("Odgm-Ros-Type") ? ["ROS type", headers.get("Odgm-Ros-Type")] : ["Encoding", headers.get("Odgm-Encoding") || "none"],
     ["Expires", expires ? timestamp(expires) : "never"],
   ]);

@@ -12,6 +12,7 @@ mod data;
 mod error;
 mod event_id;
 mod events;
+mod file;
 mod frame;
 #[doc(hidden)]
 pub mod fuzz;

@@ -41,7 +41,7 @@ const FILES: &[(&str, &str)] = files! {
     "activity.js" "api.js" "app.js" "applications.js" "browse.js" "chart.js" "collections.js" "console.css"
     "coordination.js" "dom.js" "editor.js" "fleet.js" "format.js" "icon.svg" "listing.js" "login.js" "object.js"
     "objects.css" "overview.js" "partitions.js" "report.js" "series.js" "stored.js" "tail.js" "value.js"
-    "chart.css" "clients.js" "failed.js" "names.js"
+    "chart.css" "clients.js" "failed.js" "file.js" "names.js"
 };
 
 pub(super) fn router() -> Router<Arc<Site>> {

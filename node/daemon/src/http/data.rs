@@ -16,7 +16,7 @@ use super::headers::{accepts_events, add_request_id};
 use super::seats::{Kind, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters, Target, parse_parameters};
-use super::{events, lines, single, topic};
+use super::{events, file, lines, single, topic};
 use crate::clients::request::is_change;
 use crate::config::DataAccess;
 
@@ -107,6 +107,10 @@ pub(super) async fn serve(
         Target::Objects(objects) => {
             let key = objects.key(keys)?;
             visitor.check_query(&key)?;
+            if file::take_flag(&mut parameters, "file")? {
+                let seat = seat.occupy(Kind::Lists)?;
+                return Box::pin(file::download(site.clone(), seat, (objects, parameters), headers)).await;
+            }
             let is_list = objects.is_array
                 || objects.has_wildcard()
                 || LIST_PARAMETERS.iter().any(|name| parameters.contains_key(*name));

@@ -88,7 +88,10 @@ pub(super) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Op
     }
 }
 
-fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<impl Iterator<Item = &'a str> + use<'a>> {
+pub(super) fn list<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Result<impl Iterator<Item = &'a str> + use<'a>> {
     Ok(lines(headers, name)?
         .into_iter()
         .flat_map(|line| line.split(','))

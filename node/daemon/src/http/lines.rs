@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use odgm_shard_client::{Listed, Reserved};
 use odgm_shard_protocol::model::Filter;
+use odgm_shard_protocol::model::file::chunk_hash;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, End, Plane};
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::streamed;
 use super::error::{HttpError, Result};
+use super::file::{after_chunks, take_flag};
 use super::frame::change_json;
 use super::headers::invalid;
 use super::newest::Newest;
@@ -49,6 +51,7 @@ struct Lines {
     wants_end: bool,
     /// Whether the keys are only counted, here, because the shards cannot match their own names.
     counts_names: bool,
+    skips_chunks: bool,
     preview: Option<Preview>,
     newest: Option<Newest>,
     sweep: Option<Sweep>,
@@ -85,6 +88,7 @@ pub(super) async fn stream(
         (None, None) => 0..layout,
     };
     translate_filter(&mut parameters)?;
+    let skips_chunks = objects.plane == Plane::Data && take_flag(&mut parameters, "skip_chunks")?;
     let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
     let newest = if objects.plane == Plane::Event { Newest::take(&mut parameters, preview)? } else { None };
     let matches_names = objects.captured.is_narrowed() && objects.object().is_none();
@@ -124,6 +128,7 @@ pub(super) async fn stream(
         limit,
         wants_end,
         counts_names,
+        skips_chunks,
         preview,
         newest,
         sweep,
@@ -200,7 +205,10 @@ impl Lines {
         if end.partitions != self.layout {
             return Err(former_partition(end.partitions).into());
         }
-        if self.objects.captured.is_narrowed() && self.limit.is_some() {
+        if self.skips_chunks {
+            end.next = end.next.map(after_chunks);
+        }
+        if (self.objects.captured.is_narrowed() || self.skips_chunks) && self.limit.is_some() {
             end.count = lines.len() as u64;
         }
         if self.counts_names {
@@ -284,6 +292,10 @@ impl Lines {
             }
             captured.named(&listed.key, decoded.annotate(preview::insert(cut, shown)))
         };
-        keys.into_iter().filter(|listed| captured.selects(&listed.key)).map(line).collect()
+        let is_skipped = |listed: &Listed| self.skips_chunks && chunk_hash(&listed.key).is_some();
+        keys.into_iter()
+            .filter(|listed| captured.selects(&listed.key) && !is_skipped(listed))
+            .map(line)
+            .collect()
     }
 }

@@ -20,6 +20,7 @@ paths:
         - &cons {name: cons, in: query, description: By default the strongest consistency of the collection, schema: {type: string, enum: [linearizable, local]}}
         - {name: preview, in: query, description: Only so many bytes of the value, schema: {type: integer, minimum: 0, maximum: 8388608}}
         - &raw {name: raw, in: query, description: "ROS messages as they are stored, instead of their fields as JSON", schema: &flag {type: integer, enum: [0, 1]}}
+        - {name: file, in: query, description: "The content of an object that is a file, instead of its manifest. Takes no other parameter", schema: *flag}
         - &ifMatch {name: If-Match, in: header, description: "ETags or revisions, of which one must be current; `*`: the key must have a value", schema: &string {type: string}}
         - &ifNoneMatch {name: If-None-Match, in: header, description: "ETags or revisions, of which none may be current; `*`: the key must have no value", schema: *string}
       responses: &value
@@ -111,6 +112,7 @@ paths:
         - &preview {name: preview, in: query, description: "Only so many bytes of each value, and its `size`", schema: {type: integer, minimum: 0, maximum: 4096}}
         - &captured {name: captured, in: query, description: "The own name of captured keys, or a ROS topic. `key` must be `**`", schema: *string}
         - *raw
+        - {name: skip_chunks, in: query, description: Omit the chunks of files. Counts still include them, schema: *flag}
         - {name: cursor, in: query, description: "`next` of an END. Needs a partition number", schema: *string}
         - {name: start, in: query, description: The first id or entry, schema: *string}
         - {name: stop, in: query, description: The id or entry before which the list ends, schema: *string}
