@@ -22,6 +22,7 @@ from ._errors import (
     Compacted,
     Conflict,
     ConnectError,
+    DamagedFile,
     Error,
     Exists,
     Forbidden,
@@ -43,6 +44,7 @@ from ._errors import (
     Unsupported,
     WrongPartition,
 )
+from ._files.report import Transferred
 from ._listing import Selection, Totals, Where
 from ._transaction import (
     Check,
@@ -60,10 +62,10 @@ from ._values import Duration, Event, Item, Json, Value, Written
 __version__ = "0.4.0"
 
 __all__ = [
-    "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "Delete",
-    "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
-    "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound", "NotLeader",
-    "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout", "TooLarge",
-    "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where", "WriteOptions",
-    "Written", "WrongPartition", "connect",
+    "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "DamagedFile",
+    "Delete", "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal",
+    "InvalidKey", "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound",
+    "NotLeader", "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout",
+    "TooLarge", "Totals", "Touch", "TransactionResult", "Transferred", "Unavailable", "Unsupported", "Value", "Watch",
+    "Where", "WriteOptions", "Written", "WrongPartition", "connect",
 ]  # fmt: skip

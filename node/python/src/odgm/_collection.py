@@ -17,6 +17,11 @@ from ._claim import Claim, Failure
 from ._client import Client
 from ._compat import Unpack
 from ._errors import Forbidden, InvalidKey, NotFound
+from ._files.download import get_file
+from ._files.local import FilePath
+from ._files.remote import Remote
+from ._files.report import Progress, Transferred
+from ._files.upload import put_file
 from ._iteration import fails_after_cancellation
 from ._lease import THIS_PROCESS, holder_payload
 from ._listing import PAGE, Listing, Selection, Totals
@@ -177,6 +182,14 @@ class Collection:
             written = await self.put_many({key: value for key, _, value in keyed}, encoding=encoding)
             dropped += [time for key, time, _ in keyed if not written[key].revision]
         return dropped
+
+    async def put_file(self, key: str, path: FilePath, *, progress: Progress | None = None) -> Transferred:
+        """Stores a local file as an object. Sends only the chunks that the object lacks."""
+        return await put_file(Remote(self._client, self.name, key), path, progress)
+
+    async def get_file(self, key: str, path: FilePath, *, progress: Progress | None = None) -> Transferred:
+        """Replaces a local file atomically by one whole, verified version. Receives only the chunks that it lacks."""
+        return await get_file(Remote(self._client, self.name, key), path, progress)
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""

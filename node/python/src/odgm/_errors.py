@@ -30,6 +30,10 @@ class LockLost(Error):
     """The lock may have had another holder before the `with` block ended."""
 
 
+class DamagedFile(Error):
+    """A stored file has an invalid manifest or a wrong hash."""
+
+
 class Refused(Error):
     """The request changed nothing."""
 

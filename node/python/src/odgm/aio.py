@@ -18,6 +18,7 @@ from ._errors import (
     Compacted,
     Conflict,
     ConnectError,
+    DamagedFile,
     Error,
     Exists,
     Forbidden,
@@ -39,6 +40,7 @@ from ._errors import (
     Unsupported,
     WrongPartition,
 )
+from ._files.report import Transferred
 from ._grid import Grid, connect
 from ._listing import Selection, Totals, Where
 from ._lock import Lock
@@ -57,10 +59,10 @@ from ._values import Duration, Event, Item, Json, Value, Written
 from ._watch import Watch
 
 __all__ = [
-    "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "Delete",
-    "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
-    "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound", "NotLeader",
-    "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout", "TooLarge",
-    "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where", "WriteOptions",
-    "Written", "WrongPartition", "connect",
+    "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "DamagedFile",
+    "Delete", "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal",
+    "InvalidKey", "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound",
+    "NotLeader", "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout",
+    "TooLarge", "Totals", "Touch", "TransactionResult", "Transferred", "Unavailable", "Unsupported", "Value", "Watch",
+    "Where", "WriteOptions", "Written", "WrongPartition", "connect",
 ]  # fmt: skip

@@ -9,6 +9,8 @@ from .._cache import open_cache
 from .._claim import Failure
 from .._collection import WriteOptions
 from .._compat import Unpack
+from .._files.local import FilePath
+from .._files.report import Progress, Transferred
 from .._lease import THIS_PROCESS
 from .._listing import PAGE, Listing, Selection, Totals
 from .._transaction import Check, Step, TransactionResult
@@ -86,6 +88,21 @@ class Collection:
         Each sample is a time, as a `datetime` or in Unix seconds, and a value. It is safe to upload samples again.
         """
         return run(self._core.upload(name, samples, encoding=encoding))
+
+    def put_file(self, key: str, path: FilePath, *, progress: Progress | None = None) -> Transferred:
+        """Stores a local file as an object. Sends only the chunks that the object lacks.
+
+        A second call resumes an interrupted one. After each chunk, `progress` gets the bytes so far and their total.
+        Raises `Exists` if the object has a value that is not a file, and `OSError` if the local file changes meanwhile.
+        """
+        return run(self._core.put_file(key, path, progress=progress))
+
+    def get_file(self, key: str, path: FilePath, *, progress: Progress | None = None) -> Transferred:
+        """Replaces a local file atomically by one whole, verified version. Receives only the chunks that it lacks.
+
+        Resumes and reports like `put_file`. After an error, such as `NotFound` or `DamagedFile`, the file is unchanged.
+        """
+        return run(self._core.get_file(key, path, progress=progress))
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""
