@@ -76,8 +76,11 @@ fn run(cli: Cli) -> u8 {
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
-    if matches!(cli.command, Command::Start(_)) {
-        start::prepare_allocator();
+    match cli.command {
+        Command::Start(_) => start::prepare_allocator(),
+        // Each thread that touches a chunk would take huge pages, which more than doubles the memory of a transfer.
+        Command::File(_) => start::configure_allocator("MIMALLOC_ALLOW_THP", "0"),
+        _ => {}
     }
     // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
     // variable at startup, so the program re-executes itself.

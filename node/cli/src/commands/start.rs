@@ -104,13 +104,17 @@ fn restart() -> std::io::Error {
 }
 
 /// Makes the allocator of a node with little memory return freed pages within milliseconds. By default it keeps them
-/// for a second, which under load adds more than the write buffer. The allocator reads the variable only when the
-/// process starts. A value chosen by the user is kept.
+/// for a second, which under load adds more than the write buffer.
 pub(super) fn prepare_allocator() {
-    const PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10");
-    let is_small = MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024));
-    if is_small && std::env::var_os(PURGE_DELAY.0).is_none() {
-        let error = execute_again(Some(PURGE_DELAY));
+    if MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024)) {
+        configure_allocator("MIMALLOC_PURGE_DELAY", "10");
+    }
+}
+
+/// The allocator reads its variables only when the process starts. A value chosen by the user is kept.
+pub(super) fn configure_allocator(variable: &str, value: &str) {
+    if std::env::var_os(variable).is_none() {
+        let error = execute_again(Some((variable, value)));
         tracing::warn!(%error, "failed to configure the allocator; using its defaults");
     }
 }
