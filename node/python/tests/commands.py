@@ -67,6 +67,8 @@ COMMANDS = [
     (7, "cluster losses", 0, ""),
     (7, "put-back things/a", 1, "not a failed item"),
     (7, "put-back --all things", 0, "put back 0"),
+    (7, "file put things/file txn.json", 0, "sent"),
+    (7, "file get things/file copy.json", 0, "received"),
     (7, "fleet list", 0, "no robots"),
     (7, "fleet wait things/a", 1, "no robot syncs"),
     (7, "fleet remove robot9", 1, "NOT_FOUND"),

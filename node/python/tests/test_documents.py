@@ -21,7 +21,9 @@ def output(node: Node | TemporaryNode, *arguments: str | Path) -> str:
     return printed
 
 
-@pytest.mark.parametrize("page", ["python.md", "asyncio.md", "locks.md", "queues.md", "queries.md", "testing.md"])
+@pytest.mark.parametrize(
+    "page", ["python.md", "asyncio.md", "locks.md", "queues.md", "queries.md", "files.md", "testing.md"]
+)
 def test_the_manual_runs_and_prints_what_its_comments_say(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(PROGRAM.parent))
     manual = (REPOSITORY / "docs/build" / page).read_text()
