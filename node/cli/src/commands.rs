@@ -15,6 +15,7 @@ mod demo;
 mod description;
 mod doctor;
 mod export;
+mod file;
 mod fleet;
 pub(crate) mod fuzz;
 mod health;
@@ -79,8 +80,11 @@ fn run(cli: Cli) -> u8 {
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
-    if matches!(cli.command, Command::Start(_)) {
-        start::prepare_allocator();
+    match cli.command {
+        Command::Start(_) => start::prepare_allocator(),
+        // Each thread that touches a chunk would take huge pages, which more than doubles the memory of a transfer.
+        Command::File(_) => start::configure_allocator("MIMALLOC_ALLOW_THP", "0"),
+        _ => {}
     }
     // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
     // variable at startup, so the program re-executes itself.
@@ -92,7 +96,7 @@ fn run(cli: Cli) -> u8 {
     // A large write to a frozen node blocks one of zenoh's sending threads.
     let loads = matches!(
         &cli.command,
-        Command::Import(_) | Command::Restore(_) | Command::Mirror(_) | Command::Sync(_)
+        Command::Import(_) | Command::Restore(_) | Command::Mirror(_) | Command::Sync(_) | Command::File(_)
     );
     if (serves || loads)
         && let Err(error) = odgm_transport::zenoh::prepare_runtime()
@@ -139,6 +143,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Recover(recover) => recover::run(&common, recover).await?,
         Command::Import(import) => import::run(&common, import).await?,
         Command::Export(export) => export::run(&common, export).await?,
+        Command::File(file) => Box::pin(file::run(&common, file)).await?,
         Command::Mirror(mirror) => mirror::run(&common, mirror).await?,
         Command::Sync(sync) => Box::pin(mirror::sync::run(&common, sync)).await?,
         Command::Lock(lock) => return lock::run(&common, lock).await,
@@ -146,6 +151,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
         command => {
             match &command {
+                Command::Put(put) => objects::check_put(put)?,
                 Command::Delete(delete) => delete::check(delete)?,
                 Command::Collection(Collection::Delete { name, yes: false, .. }) => {
                     administration::ask_before_delete(name)?;
@@ -233,6 +239,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         | Command::Recover(_)
         | Command::Import(_)
         | Command::Export(_)
+        | Command::File(_)
         | Command::Mirror(_)
         | Command::Sync(_)
         | Command::Lock(_)

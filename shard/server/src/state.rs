@@ -5,6 +5,7 @@
 
 pub mod census;
 mod change_row;
+mod chunks;
 mod coordination;
 #[doc(hidden)]
 pub mod counters;
