@@ -29,6 +29,13 @@ def lines(node, *arguments):
     return [json.loads(line) for line in output.splitlines()]
 
 
+def warnings(node, *arguments):
+    with node.command(*arguments) as process:
+        errors = process.communicate(timeout=DEADLINE)[1]
+    assert process.returncode == 0, errors
+    return errors
+
+
 def key(line):
     return "/".join(line[part] for part in ("object", "entry") if part in line)
 
@@ -117,14 +124,44 @@ def test_a_key_that_changes_during_the_undo_is_named_and_a_killed_undo_is_comple
     assert state(things) == old | {"y": "meanwhile", "z/b": "meanwhile"}
 
 
+def test_many_entries_return_within_a_full_quota(node, grid, name):
+    things = grid.create_collection(name, partitions=1, limits={"objects": 4})
+    old = {f"m/{number}": "old" for number in range(1200)} | dict.fromkeys("abc", "old")
+    things.put_many(old)
+    before = now()
+    node.run("delete", f"{name}/*", "--yes")
+    things.put_many({f"m/{number}": "new" for number in range(600, 1800)} | dict.fromkeys("xyz", "new"))
+    assert len(undo(node, f"{name}/*", before, "--yes")) == 1806 and state(things) == old
+
+
+def test_a_replaced_and_a_deleted_file_return_whole(node, things, name, tmp_path):
+    path, versions = tmp_path / "map", {}
+    for seed in 1, 2:
+        path.write_bytes(bytes(300_000) + random.Random(seed).randbytes(700_000))
+        things.put_file("map", path)
+        versions[now()] = path.read_bytes()
+    things.delete("map")
+    for moment in max(versions), min(versions):
+        undo(node, f"{name}/map", moment, "--yes")
+        path.unlink()
+        things.get_file("map", path)
+        assert path.read_bytes() == versions[moment]
+
+
 def test_bad_requests_name_their_cause(node, grid, name):
     things = grid.create_collection(name, partitions=1, events={"retain": {"bytes": "64KiB"}})
     things.put_many({"a": "x" * 20_000, "b": "x" * 20_000})
     assert "in the future" in refusal(node, "get", f"{name}/a", "--at", "2100-01-01T00:00:00Z")["message"]
     assert "ends before" in refusal(node, "undo", f"{name}/*", "--to", "1m", "--until", "2m", "--yes")["message"]
     assert "an age such as" in node.run("list", name, "--at", "yesterday", code=2)
-    with node.command("delete", f"{name}/*", "--yes") as process:
-        assert "events.retain.bytes" in process.communicate(timeout=DEADLINE)[1] and process.returncode == 0
+    before = now()
+    assert "half of events.retain.bytes" in warnings(node, "delete", f"{name}/*", "--yes")
+    assert "may displace" in warnings(node, "undo", f"{name}/*", "--to", before)
+    assert not warnings(node, "undo", f"{name}/a", "--to", before) + warnings(node, "history", name, "--since", before)
+    assert "no longer be retained" in warnings(node, "history", name, "--since", "1h")
+    grid.delete_collection(name)
+    grid.create_collection(name, partitions=1)
+    assert refusal(node, "list", name, "--at", before)["code"] == "COMPACTED"
     for description in {"replication": "mst"}, {"events": {"enabled": False}}:
         grid.delete_collection(name)
         grid.create_collection(name, partitions=1, **description)

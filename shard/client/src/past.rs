@@ -70,9 +70,10 @@ impl GridClient {
     /// As [`Past::get`].
     #[doc(hidden)]
     pub async fn check_moment(&self, collection: &CollectionName, pattern: &str) -> Result<()> {
-        if self.moment.is_none() || object_of(pattern).is_some() {
+        if self.moment.is_none() {
             return Ok(());
         }
+        let pattern = &if pattern.contains('*') { pattern.to_owned() } else { format!("{pattern}/**") };
         let check = |partition: Partition| async move {
             let key =
                 self.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;

@@ -2,18 +2,18 @@
 
 mod writer;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::model::Moment;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::Plane;
 use odgm_shard_protocol::protocol::parameters::hex_16;
-use odgm_shard_protocol::protocol::past::{Action, DeleteSize, UndoPage};
+use odgm_shard_protocol::protocol::past::{Action, DeleteSize, UndoPage, UndoStep};
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_transport::session::{Call, Sample};
 
-use self::writer::{MAX_OUTAGE, Writer};
+use self::writer::{Continued, MAX_OUTAGE, Writer};
 use super::ask::{Question, Repeats};
 use super::error::invalid;
 use super::past::ask_all;
@@ -32,7 +32,14 @@ pub struct Undo {
     period: Option<(Moment, Moment)>,
     /// The last object of which a key was not selected.
     spared: Option<ObjectId>,
+    warnings: BTreeSet<String>,
+    last: Option<Continued>,
+    /// The steps that a quota has refused. The deletes of later pages may free enough for them.
+    deferred: VecDeque<(Planned, Vec<UndoStep>)>,
 }
+
+/// The incarnation and the time of a page.
+type Planned = ([u8; 16], Instant);
 
 /// The keys of a pattern, and all entries of the objects among them.
 #[derive(Debug)]
@@ -75,7 +82,19 @@ impl Collection<'_> {
             &pages,
             |page| &page.until,
         ));
-        Ok(Undo { scope, remaining: partitions.into_iter().zip(pages).collect(), period, spared: None })
+        let mut warnings = BTreeSet::from_iter(pages.iter().flat_map(|page| page.warnings.clone()));
+        if pages.iter().all(|page| page.revision == 0) {
+            warnings.insert("no such key had been written at that time, so the undo only deletes".to_owned());
+        }
+        Ok(Undo {
+            scope,
+            remaining: partitions.into_iter().zip(pages).collect(),
+            period,
+            spared: None,
+            warnings,
+            last: None,
+            deferred: VecDeque::new(),
+        })
     }
 
     /// Tells whether a delete of the keys that match a pattern could be undone. Returns the worst partition.
@@ -96,6 +115,11 @@ impl Undo {
     /// given as ages and the partitions disagree on the time, as after a start with a wrong clock.
     pub fn period(&self) -> Option<(Moment, Moment)> {
         self.period
+    }
+
+    /// Returns the reasons why the undo may not do what its user expects.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.warnings.iter().map(String::as_str)
     }
 
     /// Returns what would become of the next keys that `selects` accepts, or `None` at the end. Changes nothing.
@@ -119,13 +143,24 @@ impl Undo {
         &mut self,
         selects: impl Fn(&ObjectKey) -> bool,
     ) -> Result<Option<Vec<(ObjectKey, Action)>>> {
-        let Some(page) = self.fetch("0", selects).await? else { return Ok(None) };
-        let Scope { client, collection, .. } = &self.scope;
-        let incarnation = hex_16(&page.incarnation).ok_or_else(malformed)?;
-        let done =
-            Writer { client, collection, incarnation, planned: Instant::now() }.write(&page.steps).await?;
+        let Some(page) = self.fetch("0", selects).await? else { return self.apply_deferred().await };
+        let planned = (hex_16(&page.incarnation).ok_or_else(malformed)?, Instant::now());
+        let written = self.scope.writer(planned).write(&page.steps, self.last.as_ref()).await?;
+        self.deferred.extend(written.refused.map(|(steps, _)| (planned, steps)));
+        self.last = written.last.or_else(|| self.last.take());
         self.advance(page.next);
-        Ok(Some(done))
+        Ok(Some(written.done))
+    }
+
+    async fn apply_deferred(&mut self) -> Result<Option<Vec<(ObjectKey, Action)>>> {
+        let Some((planned, steps)) = self.deferred.front_mut() else { return Ok(None) };
+        let written = self.scope.writer(*planned).write(steps, None).await?;
+        match written.refused {
+            Some((_, error)) if written.done.is_empty() => return Err(error),
+            Some((refused, _)) => *steps = refused,
+            None => drop(self.deferred.pop_front()),
+        }
+        Ok(Some(written.done))
     }
 
     async fn fetch(
@@ -175,6 +210,10 @@ impl Scope {
     fn new(collection: &Collection<'_>, pattern: &str) -> Self {
         let pattern = if pattern.ends_with("**") { pattern.to_owned() } else { format!("{pattern}/**") };
         Scope { client: (*collection.client).clone(), collection: collection.name.clone(), pattern }
+    }
+
+    fn writer(&self, (incarnation, planned): Planned) -> Writer<'_> {
+        Writer { client: &self.client, collection: &self.collection, incarnation, planned }
     }
 
     /// A request that had to wait for its partition has outdated ages, and is sent once more.

@@ -44,6 +44,7 @@ mod succession;
 mod tally;
 pub mod traffic;
 mod transfer;
+mod undo;
 mod upkeep;
 mod wait;
 mod waiters;

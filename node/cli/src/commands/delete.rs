@@ -1,6 +1,5 @@
 //! `odgm delete`.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -10,10 +9,11 @@ use serde_json::json;
 use super::arguments::{Delete, KeyArgument, PatternArgument};
 use super::list::selected;
 use super::objects::acknowledged;
+use super::undo::offer_to_cancel;
 use crate::output::{self, Failure, Format};
 
-/// How long a user at a terminal has to cancel a delete that cannot be undone.
-const TIME_TO_CANCEL: Duration = Duration::from_secs(5);
+/// The size from which the delete of one object can be cancelled after a warning.
+const LARGE_BYTES: u64 = 16 << 10;
 /// How long the delete of one key waits for its size.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of deletes in flight, if they remove at most `CONCURRENT_BYTES` from a partition. The history keeps only
@@ -100,10 +100,8 @@ async fn check_size(
     let size = tokio::time::timeout(timeout, Box::pin(collection.delete_size(chunks))).await.ok()?.ok()?;
     let Some(obstacle) = size.obstacle else { return Some(size.bytes) };
     output::say(&format!("warning: `odgm undo` may be unable to revert this delete, because {obstacle}"));
-    let is_large = pattern.key().is_none() || size.bytes > CONCURRENT_BYTES;
-    if is_large && format == Format::Text && std::io::stderr().is_terminal() {
-        output::say(&format!("deleting in {TIME_TO_CANCEL:?}; press Ctrl-C to cancel"));
-        tokio::time::sleep(TIME_TO_CANCEL).await;
+    if pattern.key().is_none() || size.bytes > LARGE_BYTES {
+        offer_to_cancel(format).await;
     }
     None
 }

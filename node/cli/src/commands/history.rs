@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use odgm_shard_client::{Event, GridClient};
+use odgm_shard_client::{ClientError, Event, GridClient};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
 
@@ -26,7 +26,14 @@ pub(super) async fn run(client: &GridClient, format: Format, history: History) -
     if previous {
         printer.add_previous(&chunks)?;
     }
-    let (mut found, mut printed, mut is_first) = (0, 0, true);
+    let checked = Box::pin(client.at(since.map(Into::into)).check_moment(&pattern.collection, &chunks)).await;
+    let earliest = checked.as_ref().err().and_then(ClientError::earliest);
+    // Without the answer of the nodes, only the version of the first change is a sign.
+    let mut checks_version = checked.is_err() && earliest.is_none();
+    if earliest.is_some() {
+        output::say(NOT_RETAINED);
+    }
+    let (mut found, mut printed) = (0, 0);
     let mut print = async |event| -> Result<(), Failure> {
         let text = printer.text(event, None).await?;
         printed += 1;
@@ -41,7 +48,7 @@ pub(super) async fn run(client: &GridClient, format: Format, history: History) -
         if !pattern.selects(&event.key) {
             continue;
         }
-        if std::mem::take(&mut is_first) && since.is_some() && time > since && event.found.version != 1 {
+        if std::mem::take(&mut checks_version) && time > since && event.found.version != 1 {
             output::say(NOT_RETAINED);
         }
         if time < since || (until.is_some() && time >= until) {

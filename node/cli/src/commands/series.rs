@@ -67,6 +67,9 @@ pub(super) async fn print(
     (collection, key, mut names): (CollectionName, ObjectKey, CapturedNames),
     history: &History,
 ) -> Result<(), Failure> {
+    if history.previous {
+        return Err(Failure::Usage("the samples of a series replace nothing: omit --previous".into()));
+    }
     if history.raw || history.of.is_some() {
         names.remove_types();
     }

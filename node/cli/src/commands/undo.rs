@@ -1,11 +1,17 @@
 //! `odgm undo`.
 
+use std::io::IsTerminal;
+use std::time::Duration;
+
 use odgm_shard_client::{GridClient, UndoAction};
 use odgm_shard_protocol::object::ObjectKey;
 use serde_json::json;
 
 use super::arguments::{PatternArgument, Undo};
 use crate::output::{self, Failure, Format};
+
+/// How long a user at a terminal has to cancel a command after a warning.
+const TIME_TO_CANCEL: Duration = Duration::from_secs(5);
 
 /// The numbers of keys, by what becomes of them.
 #[derive(Default, serde::Serialize)]
@@ -26,6 +32,10 @@ pub(super) async fn run(client: &GridClient, format: Format, arguments: Undo) ->
     let times = undo.period().map(|(to, until)| (to.to_string(), until.to_string()));
     // The same age would mean a later time in the next run.
     let again = times.as_ref().map(|(to, until)| format!("--to {to} --until {until} ")).unwrap_or_default();
+    undo.warnings().for_each(|warning| output::say(&format!("warning: {warning}")));
+    if yes && undo.warnings().next().is_some() {
+        offer_to_cancel(format).await;
+    }
     if yes && format == Format::Text {
         output::say(&format!("if this is interrupted, complete it with {again}--yes"));
     }
@@ -58,6 +68,14 @@ pub(super) async fn run(client: &GridClient, format: Format, arguments: Undo) ->
     summary["to"] = to.into();
     summary["until"] = until.into();
     Ok(output::line(format.select(text, &summary))?)
+}
+
+/// Does not ask, because a script may have the terminal.
+pub(super) async fn offer_to_cancel(format: Format) {
+    if format == Format::Text && std::io::stderr().is_terminal() {
+        output::say(&format!("continuing in {TIME_TO_CANCEL:?}; press Ctrl-C to cancel"));
+        tokio::time::sleep(TIME_TO_CANCEL).await;
+    }
 }
 
 impl Counts {

@@ -15,7 +15,7 @@ use super::error::{HttpError, Result};
 use super::headers::{accepts_events, add_request_id};
 use super::seats::{Kind, Seat};
 use super::site::Site;
-use super::target::{Objects, Parameters, Target, parse_parameters};
+use super::target::{Objects, Parameters, Target, parse_parameters, take_flag};
 use super::{events, file, lines, past, single, topic};
 use crate::clients::request::is_change;
 use crate::config::DataAccess;
@@ -108,7 +108,7 @@ pub(super) async fn serve(
         Target::Objects(objects) => {
             let key = objects.key(keys)?;
             visitor.check_query(&key)?;
-            if file::take_flag(&mut parameters, "file")? {
+            if take_flag(&mut parameters, "file")? {
                 let seat = seat.occupy(Kind::Lists)?;
                 return Box::pin(file::download(site.clone(), seat, (objects, parameters), headers)).await;
             }

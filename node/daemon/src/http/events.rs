@@ -26,7 +26,7 @@ use super::preview::{self, Preview};
 use super::reach::{Probed, Reach};
 use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
-use super::target::{Objects, Parameters};
+use super::target::{Objects, Parameters, take_flag};
 use super::{frame, past};
 use crate::clients::access::Access;
 use crate::json::event_kind;
@@ -83,6 +83,9 @@ pub(super) async fn stream(
 ) -> Result<Response> {
     let Options { from, resumed, preview, has_heartbeat, wants_previous } =
         Options::parse(parameters, headers)?;
+    if wants_previous {
+        Box::pin(past::check_previous(&site.client, &objects)).await?;
+    }
     let previous = wants_previous.then(|| past::previous_values(&site.client, &objects)).transpose()?;
     let place = |partition| match &resumed {
         Some(places) => places.get(&partition).cloned(),
@@ -143,12 +146,8 @@ impl Options {
         let from = parameters.remove("from").filter(|from| from != "now").map(|from| from.parse::<u64>());
         let from = from.transpose().map_err(|_| invalid("from must be a revision or now"))?;
         let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
-        let has_heartbeat = match parameters.remove("heartbeat").as_deref() {
-            Some("1") => true,
-            None | Some("0") => false,
-            Some(_) => return Err(invalid("heartbeat must be 1 or 0")),
-        };
-        let wants_previous = past::take_previous(&mut parameters)?;
+        let has_heartbeat = take_flag(&mut parameters, "heartbeat")?;
+        let wants_previous = take_flag(&mut parameters, "previous")?;
         if wants_previous && preview.is_none() {
             return Err(invalid("in an event stream, previous needs the parameter preview"));
         }

@@ -19,15 +19,6 @@ use super::seats::{Occupied, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 
-/// Removes a flag that the shards do not know.
-pub(super) fn take_flag(parameters: &mut Parameters, name: &str) -> Result<bool> {
-    match parameters.remove(name).as_deref() {
-        Some("1") => Ok(true),
-        None | Some("0") => Ok(false),
-        Some(_) => Err(invalid(&format!("{name} must be 1 or 0"))),
-    }
-}
-
 /// Moves a cursor that is among the chunks of a file to their end.
 pub(super) fn after_chunks(next: String) -> String {
     let chunk = cursor::decode(&next).filter(|key| chunk_hash(key).is_some());

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::streamed;
 use super::error::{HttpError, Result};
-use super::file::{after_chunks, take_flag};
+use super::file::after_chunks;
 use super::frame::change_json;
 use super::headers::invalid;
 use super::newest::Newest;
@@ -29,7 +29,7 @@ use super::preview::{self, Preview};
 use super::seats::{Occupied, busy};
 use super::site::Site;
 use super::sweep::Sweep;
-use super::target::{Objects, Parameters};
+use super::target::{Objects, Parameters, take_flag};
 use crate::json;
 use crate::topics::Decoded;
 
@@ -97,7 +97,12 @@ pub(super) async fn stream(
     if ["undo", "undoable"].iter().any(|name| parameters.contains_key(*name)) {
         return Err(HttpError::new(Code::Unsupported, "there is no undo over HTTP: use `odgm undo`"));
     }
-    let wants_previous = objects.plane == Plane::Event && past::take_previous(&mut parameters)?;
+    let wants_previous = objects.plane == Plane::Event && take_flag(&mut parameters, "previous")?;
+    if wants_previous && parameters.get("keys").is_some_and(|keys| keys == "1") {
+        return Err(invalid("previous cannot be combined with keys"));
+    } else if wants_previous {
+        Box::pin(past::check_previous(&site.client, &objects)).await?;
+    }
     let skips_chunks = objects.plane == Plane::Data && take_flag(&mut parameters, "skip_chunks")?;
     let preview = Preview::take(&mut parameters, preview::MAX_IN_JSON)?;
     let newest = if objects.plane == Plane::Event { Newest::take(&mut parameters, preview)? } else { None };

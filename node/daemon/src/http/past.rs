@@ -1,29 +1,33 @@
 //! The parameters `at` and `previous`, which span several requests to the shards.
 
 use odgm_shard_client::{GridClient, Previous, PreviousValues};
-use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::object::{ObjectKey, Partition};
+use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
 use super::error::Result;
 use super::headers::invalid;
 use super::preview::{self, Preview};
-use super::target::{Objects, Parameters};
+use super::target::Objects;
 use crate::json::previous_json;
 use crate::topics::Decoded;
 
 /// Returns a client that reads at the moment of `at`, if that is given.
 pub(super) fn client_at(client: &GridClient, at: Option<&String>) -> Result<GridClient> {
     let moment = at.map(|at| at.parse()).transpose();
-    Ok(client.at(moment.map_err(|problem| invalid(&format!("invalid parameter at: {problem}")))?))
+    Ok(client
+        .at(moment.map_err(|problem| invalid(&format!("invalid parameter at: {problem}; write + as %2B")))?))
 }
 
-/// Removes the flag `previous`, and returns whether it was set.
-pub(super) fn take_previous(parameters: &mut Parameters) -> Result<bool> {
-    match parameters.remove("previous").as_deref() {
-        Some("1") => Ok(true),
-        None | Some("0") => Ok(false),
-        Some(_) => Err(invalid("previous must be 1 or 0")),
+/// Fails if the collection has no previous values, so that the status can say so.
+pub(super) async fn check_previous(client: &GridClient, objects: &Objects) -> Result<()> {
+    let parameters =
+        [("from", "now"), ("previous", "1")].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let probe = client.replay_raw((&objects.collection, Partition(0)), "**", &parameters);
+    match tokio::time::timeout(client.options().attempt, probe).await {
+        Ok(Err(error)) if error.code() == Some(Code::Unsupported) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -23,6 +23,7 @@ use super::body::receive;
 use super::conditions::{Conditions, Tag};
 use super::error::{HttpError, Result};
 use super::headers::{ATTACHMENT, add_request_id};
+use super::past::client_at;
 use super::preview::{self, Preview};
 use super::seats::{Kind, Seat, busy};
 use super::site::Site;
@@ -45,7 +46,8 @@ pub(super) async fn read(
     let with_value = parameters.get("keys").is_none_or(|keys| keys != "1");
     let decoder =
         objects.pattern.parse().ok().filter(|_| with_value).and_then(|key| objects.captured.decoder(&key));
-    let mut sample = site.client.send_raw(request(site, objects.clone(), parameters).await?).await?;
+    let client = client_at(&site.client, parameters.remove("at").as_ref())?;
+    let mut sample = client.send_raw(request(site, objects.clone(), parameters).await?).await?;
     let numbers = numbers(&sample)?;
     let mut described = describe(&numbers);
     conditions.check_matching(tag(&numbers))?;

@@ -144,6 +144,15 @@ impl Target {
     }
 }
 
+/// Removes a flag that the shards do not know.
+pub(super) fn take_flag(parameters: &mut Parameters, name: &str) -> Result<bool> {
+    match parameters.remove(name).as_deref() {
+        Some("1") => Ok(true),
+        None | Some("0") => Ok(false),
+        Some(_) => Err(HttpError::new(Code::InvalidParameter, format!("{name} must be 1 or 0"))),
+    }
+}
+
 pub(super) fn asks_for_past(parameters: &Parameters) -> bool {
     [TIME, "step", "last"].into_iter().any(|name| parameters.contains_key(name))
 }
@@ -196,10 +205,8 @@ impl Objects {
 
     /// Takes the parameter `raw`, with which a read returns ROS messages as they are stored.
     pub(super) fn select_raw(&mut self, parameters: &mut Parameters) -> Result<()> {
-        match parameters.remove("raw").as_deref() {
-            Some("1") => self.captured.remove_types(),
-            None | Some("0") => {}
-            Some(_) => return Err(HttpError::new(Code::InvalidParameter, "raw must be 1 or 0")),
+        if take_flag(parameters, "raw")? {
+            self.captured.remove_types();
         }
         Ok(())
     }

@@ -150,6 +150,11 @@ pub struct UndoStep {
 }
 
 impl UndoStep {
+    /// Returns the size of the value to put.
+    pub fn value_bytes(&self) -> usize {
+        self.payload.0.len() + self.encoding.len() + self.attachment.as_ref().map_or(0, |it| it.0.len())
+    }
+
     /// Returns the key.
     pub fn key(&self) -> ObjectKey {
         ObjectKey { object: self.object.clone(), entry: self.entry.clone() }
@@ -180,10 +185,14 @@ pub struct UndoPage {
     pub incarnation: String,
     /// The number of partitions.
     pub partitions: u32,
+    /// The revision of the partition at the start of the period.
+    pub revision: u64,
     /// The start of the period, in RFC 3339.
     pub to: String,
     /// Its end.
     pub until: String,
+    /// In the first page: what a user should know before the writes.
+    pub warnings: Vec<String>,
     /// The steps by object, each with its entries before its own value.
     pub steps: Vec<UndoStep>,
     /// The cursor of the next page.

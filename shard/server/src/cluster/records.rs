@@ -230,7 +230,7 @@ impl CollectionRecord {
             .then(|| xxhash_rust::xxh3::xxh3_64(&crate::codec::encode(&(self.origin(), &self.ancestors))))
     }
 
-    /// Identifies the last restore, loss or repartition before an incarnation, or returns 0 if there was none.
+    /// Identifies the last deletion, restore, loss or repartition before an incarnation, or returns 0 if there was none.
     pub fn lineage(&self, incarnation: &str) -> u64 {
         let is_first =
             !self.rewound && self.restore.is_none() && !self.is_volatile() && self.origin() == incarnation;

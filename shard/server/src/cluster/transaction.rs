@@ -116,6 +116,10 @@ pub(super) fn create(
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let replicas = spec.replicas_on(map.nodes.len())?;
     let mut next = counters.record.clone();
+    // With an origin of its own, the collection does not pass for empty while its predecessor existed.
+    let is_successor =
+        next.deleted.contains(&name) && formats::common_formats(map) >= super::program::REPLACED_VALUES;
+    let origin = is_successor.then(|| hexadecimal(incarnation.map(|byte| !byte)));
     next.create(&name);
     let shards = layout::place(map, &name, (spec.partitions, replicas), &mut next, replicas_per_node)?;
     let incarnation = hexadecimal(incarnation);
@@ -128,7 +132,7 @@ pub(super) fn create(
         restore,
         repartition: None,
         rewound: false,
-        origin: None,
+        origin,
         standby: None,
         backup: None,
         ancestors: Vec::new(),

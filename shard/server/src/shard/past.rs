@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::model::Moment;
-use odgm_shard_protocol::model::series::SampleExpiry;
-use odgm_shard_protocol::object::{ObjectId, ObjectKey};
-use odgm_shard_protocol::protocol::past::{DeleteSize, EARLIEST, PastRequest, Pinned, Question, UndoPage};
+use odgm_shard_protocol::object::ObjectId;
+use odgm_shard_protocol::protocol::past::{EARLIEST, PastRequest, Pinned, Question};
 use odgm_shard_protocol::protocol::refusal::JSON;
-use odgm_shard_protocol::protocol::{Code, Plane, Refusal, cursor};
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
 use uuid::Uuid;
@@ -18,17 +17,11 @@ use super::held_views::Period;
 use super::refusal;
 use super::request::{ListRead, ReadKind};
 use super::transfer::reply_to;
-use crate::ntp::{ntp64_ms, unix_ms};
+use super::undo::NOT_FINALIZED;
+use crate::ntp::ntp64_ms;
 use crate::runtime::Runtime;
 use crate::state::past::{Past, WINDOW_ROWS};
-use crate::state::undo::Undo;
 use crate::state::{ObjectView, Selection};
-
-/// The numbers of keys and of bytes at which a page of an undo ends.
-const PAGE_KEYS: usize = 1000;
-const PAGE_BYTES: usize = 256 << 10;
-const NOT_FINALIZED: &str =
-    "replaced values are kept only once all nodes run version 0.4 and the upgrade is finalized";
 
 impl<R: Runtime> RequestHandler<R> {
     /// Rejects a request for replaced values in a kind of collection that keeps none.
@@ -64,7 +57,10 @@ impl<R: Runtime> RequestHandler<R> {
             },
             (Question::Undo(to, until), ReadKind::List(list)) => self
                 .period(view, (to, until), request.pinned, waited)
-                .and_then(|period| self.undo_page(period, request.pinned.map(|_| &*list)))
+                .and_then(|period| match request.pinned {
+                    None => self.first_undo_page(&period, to, &list),
+                    Some(_) => self.undo_page(&period, &list),
+                })
                 .map(|page| page.encode()),
             (Question::Undoable, ReadKind::List(list)) => self
                 .delete_size(&view, &list.selection)
@@ -129,7 +125,7 @@ impl<R: Runtime> RequestHandler<R> {
         let resolve = |moment: Moment| match moment.after(waited).resolve(now, &clock.steps) {
             time if time <= now => Ok(time),
             _ => Err(Refusal::parameter(format!(
-                "{moment} is in the future: the time of the partition is {}. A time without an offset is in UTC",
+                "that time is in the future: the time of the partition is {}. A time without an offset is in UTC",
                 Moment::rounded_up(now)
             ))),
         };
@@ -164,54 +160,5 @@ impl<R: Runtime> RequestHandler<R> {
             message = format!("{message}, because {NOT_FINALIZED}");
         }
         Err(self.compacted(message, view.history().map_err(refusal::of)?.oldest).with(EARLIEST, earliest))
-    }
-
-    /// Without a list, returns the first page.
-    fn undo_page(&self, period: Arc<Period>, list: Option<&ListRead>) -> Result<UndoPage, Refusal> {
-        let mut page = UndoPage {
-            incarnation: format!("{:032x}", u128::from_be_bytes(self.encoder.incarnation())),
-            partitions: self.encoder.shard().partitions,
-            to: Moment::rounded_up(period.pinned.time).to_string(),
-            until: Moment::rounded_up(period.pinned.until).to_string(),
-            steps: Vec::new(),
-            next: Some(period.pinned.to_string()),
-        };
-        let Some(list) = list else { return Ok(page) };
-        let wall_ms = unix_ms(R::wall_clock());
-        let undo = Undo {
-            start: &period.start,
-            end: &period.end,
-            present: &period.present,
-            selection: &list.selection,
-            now: self.state.log_time().horizon(0),
-            sample_has_expired: &|key: &ObjectKey| Some(self.series.expires_unix_ms(key)? <= wall_ms),
-        };
-        let (mut keys, mut bytes) = (0, 0);
-        let last = undo.plan(list.after.as_ref(), |step| {
-            if let Some(mut step) = step {
-                bytes += step.payload.0.len() + step.attachment.as_ref().map_or(0, |it| it.0.len());
-                if list.keys_only {
-                    (step.payload, step.attachment) = (Default::default(), None);
-                }
-                page.steps.push(step);
-            }
-            keys += 1;
-            keys < PAGE_KEYS && bytes < PAGE_BYTES
-        });
-        // After a failure, the retry needs a newer view.
-        let next = last.as_ref().ok().and_then(Option::as_ref).map(cursor::encode);
-        page.next = self.pinned_cursor(Some(&period), next);
-        last.map(|_| page).map_err(refusal::of)
-    }
-
-    fn delete_size(&self, view: &ObjectView, selection: &Selection) -> Result<DeleteSize, Refusal> {
-        let mut size = view.delete_size(selection).map_err(refusal::of)?;
-        match self.share.past_rule() {
-            _ if size.bytes == 0 => {}
-            None => size.obstacle = Some(NOT_FINALIZED.to_owned()),
-            Some(rule) if !rule.copies => size.obstacle = Some("a disk is nearly full".to_owned()),
-            Some(_) => {}
-        }
-        Ok(size)
     }
 }

@@ -13,12 +13,15 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::Moment;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 
 use super::change_row::{self, BLOCK_CHANGES, CHANGES};
 use super::counters::{Block, Bounds, Counters};
+use super::expiry::{ClockStep, STEPS_ROW, decode_steps, read_steps};
 use super::layout;
 use super::overlay::Overlay;
 use super::references::{References, Tip};
@@ -48,6 +51,8 @@ pub(crate) struct History {
     blocks: VecDeque<Block>,
     bytes: u64,
     references: References,
+    /// The recorded steps of the clock.
+    steps: Vec<ClockStep>,
 }
 
 impl History {
@@ -58,6 +63,7 @@ impl History {
             blocks: VecDeque::new(),
             bytes: 0,
             references: References::default(),
+            steps: read_steps(view)?,
         };
         for row in blocks(view) {
             loaded.push(row?);
@@ -75,6 +81,9 @@ impl History {
         retain: Option<&Retain>,
         sweep: u64,
     ) -> Result<()> {
+        if let Some(row) = overlay.changed_index_row(&STEPS_ROW) {
+            self.steps = decode_steps(row)?;
+        }
         let mut notes = std::mem::take(&mut overlay.trail.notes);
         match counters.retention(retain) {
             Some(retain) => {
@@ -158,7 +167,13 @@ impl History {
 
     fn trim(&mut self, batch: &mut WriteBatch, counters: &mut Counters, retain: &Retain) {
         let end = counters.revision + 1;
-        let cutoff = counters.log_time.saturating_sub(ntp64_ms(retain.age_ms));
+        let cutoff = match counters.history.past {
+            // A corrected clock must not make a recent mistake too old to be undone.
+            Some(_) => {
+                Moment::Age(Duration::from_millis(retain.age_ms)).resolve(counters.log_time, &self.steps)
+            }
+            None => counters.log_time.saturating_sub(ntp64_ms(retain.age_ms)),
+        };
         let bounds = &mut counters.history;
         let mut start = bounds.start.max(end.saturating_sub(retain.count));
         while let Some(oldest) = self.blocks.front().copied() {
@@ -227,7 +242,11 @@ pub(crate) fn bounds(
 ) -> Result<HistoryBounds> {
     let Bounds { start, removed, open, published, .. } = counters.history;
     let oldest = blocks(view).next().transpose()?.or(open);
-    let stale = oldest.zip(retain).map(|(block, retain)| unix_ms(block.last_time) + retain.age_ms + 1);
+    let steps = if counters.history.past.is_some() { read_steps(view)? } else { Vec::new() };
+    let stale = oldest.zip(retain).map(|(block, retain)| {
+        let skipped = steps.iter().filter(|step| step.to > block.last_time).map(|step| step.length_ms() + 1);
+        unix_ms(block.last_time) + retain.age_ms + skipped.sum::<u64>() + 1
+    });
     let sweep_unix_ms = if removed < counters.history.gone() { Some(0) } else { stale };
     Ok(HistoryBounds {
         enabled: retain.is_some(),
@@ -236,6 +255,12 @@ pub(crate) fn bounds(
         published,
         sweep_unix_ms,
     })
+}
+
+/// Returns the size of the changes after a revision, to within a block.
+pub(super) fn bytes_after(view: &dyn DataView, counters: &Counters, revision: u64) -> Result<u64> {
+    let all = blocks(view).chain(counters.history.open.map(Ok));
+    all.map(|block| block.map(|block| if block.end > revision + 1 { block.bytes } else { 0 })).sum()
 }
 
 fn block_key(first: u64) -> Bytes {

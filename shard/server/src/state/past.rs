@@ -20,14 +20,14 @@ use crate::state::{Change, ChangeKind, Selection};
 /// Number of changed rows that one scan of the history collects: about 12 MiB.
 pub const WINDOW_ROWS: usize = 1 << 16;
 /// Upper estimate of what the record of a change adds to the usage of its key.
-const RECORD_BYTES: u64 = 64;
+pub(super) const RECORD_BYTES: u64 = 64;
 
 /// The state after all commands that were committed before a time.
 #[derive(Clone)]
 pub struct Past {
     pub(super) rows: PastRows,
     pub(super) time: u64,
-    revision: u64,
+    pub(super) revision: u64,
     horizon: Horizon,
 }
 

@@ -3,22 +3,29 @@
 //! The plan writes nothing, and omits a key that has its earlier value again, so a second run completes an
 //! interrupted one. The entries of an object precede its own value, which makes a job claimable and a file readable.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use odgm_shard_protocol::model::file::{Manifest, Sha256, chunk_hash};
 use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::past::{Action, Base64, UndoStep};
 
+use super::counters::read_counters;
 use super::expiry::Horizon;
-use super::layout::{self, Row};
-use super::past::Past;
+use super::history;
+use super::layout::{self, Head, Row};
+use super::past::{Past, RECORD_BYTES};
 use super::past_rows::{END, Earlier, object_of, own_key, successor};
+use super::usage::key_bytes;
 use super::view::ObjectView;
 use crate::state::{ClaimEntry, Record, Selection, claim_key};
 use crate::{Error, Result};
 
 /// Deadlines that are closer count as equal, because a put can only approximate one.
 const SAME_DEADLINE_MS: u64 = 5_000;
-const CHUNK_ENCODING: &str = "odgm/chunk";
+/// Number of keys up to which the size of a plan is computed in advance.
+const MEASURED_KEYS: u64 = 10_000;
 
 /// The inputs of a plan.
 pub struct Undo<'a> {
@@ -57,6 +64,8 @@ struct Object {
     /// The reason to leave all its keys.
     veto: Option<Action>,
     own_action: Option<Action>,
+    /// The chunks of the file that the object is after the undo.
+    chunks: BTreeSet<Sha256>,
 }
 
 impl Undo<'_> {
@@ -98,6 +107,31 @@ impl Undo<'_> {
         Ok(None)
     }
 
+    /// Estimates whether the history still has the start of the period after the writes.
+    pub(crate) fn fits_history(&self) -> Result<bool> {
+        let (view, retain) = (self.present.healthy()?, self.present.settings()?.history.unwrap_or_default());
+        let mut bytes = history::bytes_after(view, &read_counters(view)?, self.start.revision)?;
+        let mut count = self.present.revision() - self.start.revision;
+        // The writes are about as large as the changes that they revert, at most.
+        if bytes <= retain.bytes / 2 && count <= retain.count / 2 {
+            return Ok(true);
+        }
+        let mut keys = 0;
+        let stopped = self.plan(None, |step| {
+            if let Some(step) = step.filter(|step| step.action.writes()) {
+                let replaced = self.present.get(&step.key()).ok().flatten().map_or(0, |it| it.value.size());
+                bytes += RECORD_BYTES + key_bytes(&step.key(), (step.value_bytes() + replaced) as u64);
+                count += 1;
+            }
+            keys += 1;
+            bytes <= retain.bytes && count <= retain.count && keys < MEASURED_KEYS
+        });
+        match stopped {
+            Err(Error::Busy(_)) => Ok(false),
+            stopped => Ok(stopped?.is_none()),
+        }
+    }
+
     /// Returns the bounds of the selected rows.
     fn range(&self) -> (Bytes, Bytes) {
         let Some(prefix) = self.selection.object_head().map(str::as_bytes) else { return (END, END) };
@@ -121,14 +155,36 @@ impl Undo<'_> {
         } else if own.present.is_none() && self.has_expired(&key, own.start.as_ref()) {
             Some(Action::Expired)
         } else {
-            // The object was deleted after the period.
-            (own.present.is_none() && self.has_changed_later(&key, &own)).then_some(Action::Changed)
+            self.was_deleted_later(&key, &own, head)?.then_some(Action::Changed)
         };
         let own_action = match self.action(&key, &own, veto) {
             Some(Action::Delete) if earlier.is_some() || self.keeps_entries(id)? => Some(Action::HasEntries),
             action => action,
         };
-        Ok(Object { own, revision: head.map_or(0, |head| head.revision), veto, own_action })
+        let value = if own_action.is_some_and(Action::writes) { &own.start } else { &own.present };
+        let chunks = value
+            .as_ref()
+            .and_then(|it| Manifest::of(&key, &it.value))
+            .map(|it| it.hashes())
+            .unwrap_or_default();
+        Ok(Object { chunks, own, revision: head.map_or(0, |head| head.revision), veto, own_action })
+    }
+
+    fn was_deleted_later(&self, key: &ObjectKey, own: &Versions, head: Option<Head>) -> Result<bool> {
+        let (start, end) = (self.start.view(), self.end.view());
+        let is_same =
+            end.head(&key.object)?.map(|it| it.created_revision) == head.map(|it| it.created_revision);
+        if is_same || self.has_expired(key, own.end.as_ref()) {
+            return Ok(own.present.is_none() && own.is_put_later);
+        }
+        // An object without a value also disappears when an undo or an expiry removes its last entry.
+        for row in end.list(&Selection::new([vec![key.object.as_str(), "**"]]), None) {
+            let (key, record) = row?;
+            if key.entry.is_none() || (!self.has_expired(&key, Some(&record)) && start.get(&key)?.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(own.present.is_none() && own.is_put_later)
     }
 
     /// Returns whether an object has entries that are not selected, or newer than the period.
@@ -149,12 +205,17 @@ impl Undo<'_> {
         if !self.selection.contains(key) {
             return Ok(None);
         }
-        let versions = self.versions(key, to)?;
+        let mut versions = self.versions(key, to)?;
+        // A deadline from within the period has deleted the entries too, if only afterwards.
+        if object.own_action == Some(Action::Restore) && object.own.end.is_some() {
+            versions.end = None;
+        }
+        let [start, present] = [&versions.start, &versions.present].map(|it| it.as_ref().map(|it| &it.value));
         let mut values = versions.start.iter().chain(&versions.present);
-        let action = if values.clone().any(|record| record.value.encoding == CHUNK_ENCODING) {
+        let action = if let Some(chunk) = chunk_hash(key) {
             // A chunk follows its manifest, whenever it was removed. The upkeep removes those that are not needed.
-            let is_needed = matches!(object.own_action, Some(Action::Restore | Action::Revert));
-            (is_needed && versions.present.is_none()).then_some(Action::Restore)
+            let is_needed = object.chunks.contains(&chunk) && start.is_some() && start != present;
+            is_needed.then_some(if present.is_some() { Action::Revert } else { Action::Restore })
         } else if ClaimEntry::of(key) == Some(ClaimEntry::Held)
             && values.any(|record| record.expires_unix_ms > 0)
         {

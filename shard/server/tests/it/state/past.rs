@@ -103,3 +103,17 @@ fn the_states_before_an_upgrade_or_a_restore_are_refused() {
     fixture.run(keep(PastRule { lineage: 7, ..KEEP }));
     assert_eq!(sizes(&fixture), [None, None, None, Some(3)]);
 }
+
+#[test]
+fn a_step_of_the_clock_does_not_age_the_history() {
+    let (mut fixture, _) =
+        fixture([keep(KEEP), retain(Retain { age_ms: 60_000, ..Retain::default() }), put("a", "1")]);
+    fixture.pass(10);
+    fixture.run(delete("a"));
+    fixture.step_clock();
+    fixture.pass(59);
+    assert_eq!(size_at(&fixture, "a", NOW + SECOND), Some(1));
+    assert!(fixture.table.view().history().unwrap().sweep_unix_ms > Some(fixture.time / SECOND * 1000));
+    fixture.pass(2);
+    assert_eq!(size_at(&fixture, "a", NOW + SECOND), None);
+}

@@ -168,6 +168,10 @@ impl World {
             };
             after = undo.plan(after.as_ref(), take).unwrap();
             if after.is_none() {
+                // The client restores the entries of an object before its other writes.
+                steps.sort_by_key(|it: &UndoStep| {
+                    (it.object.clone(), it.entry.is_none(), it.action != Action::Restore)
+                });
                 return steps;
             }
         }
@@ -193,20 +197,35 @@ impl World {
         let has_expired = |state: &State, key: &ObjectKey| {
             state.get(key).is_some_and(|it| (1..=self.now_ms()).contains(&it.expires_unix_ms))
         };
-        let is_later_work = |key: &ObjectKey| {
+        let is_put_later = |key: &ObjectKey| {
             self.changes.iter().any(|it| it.key == *key && it.time >= until && it.kind != ChangeKind::Delete)
-                || (end.contains_key(key) && !now.contains_key(key) && !has_expired(end, key))
+        };
+        let is_later_work = |key: &ObjectKey| {
+            is_put_later(key) || (end.contains_key(key) && !now.contains_key(key) && !has_expired(end, key))
         };
         let stays = |key: &ObjectKey| has_expired(start, key) || is_later_work(key);
         let mut result = now.clone();
-        for key in
-            start.keys().chain(end.keys()).filter(|key| content(start.get(key)) != content(end.get(key)))
-        {
+        for key in start.keys().chain(end.keys()) {
             let own = ObjectKey { object: key.object.clone(), entry: None };
+            let expired_with_object = has_expired(end, &own) && start.contains_key(&own) && !stays(&own);
+            let created = |state: &State| {
+                state.iter().find(|(it, _)| it.object == key.object).map(|(_, it)| it.created_revision)
+            };
+            let lasts = |it: &ObjectKey| {
+                it.object == key.object && (*it == own || (start.contains_key(it) && !has_expired(end, it)))
+            };
+            let is_replaced =
+                created(end) != created(now) && !has_expired(end, &own) && end.keys().any(lasts);
+            if is_replaced || (content(start.get(key)) == content(end.get(key)) && !expired_with_object) {
+                continue;
+            }
             let needs_object = start.keys().any(|it| it.object == key.object)
                 || now.iter().any(|(it, record)| it.object == key.object && record.time >= until);
             match start.get(key) {
-                _ if stays(key) || (!now.contains_key(&own) && stays(&own)) => None,
+                _ if (stays(key) && !expired_with_object) || has_expired(start, key) || is_put_later(key) => {
+                    None
+                }
+                _ if !now.contains_key(&own) && stays(&own) => None,
                 Some(record) => result.insert(key.clone(), record.clone()),
                 None if *key == own && needs_object => None,
                 None => result.remove(key),
@@ -242,7 +261,7 @@ impl World {
 }
 
 fn run(seed: u64, ballast: &Bytes, seen: BTreeMap<String, usize>) -> BTreeMap<String, usize> {
-    println!("seed {seed}");
+    eprintln!("seed {seed}");
     let stores = [storage(), storage()];
     let table = ObjectTable::open(stores[0].clone()).unwrap();
     let random = StdRng::seed_from_u64(seed);
