@@ -189,6 +189,57 @@ def test_a_refused_upload_keeps_the_stored_version(node: Node, grid: odgm.Grid, 
     assert holds(files, "map", first)
 
 
+def test_an_upload_beyond_the_quota_frees_its_space(node: Node, grid: odgm.Grid, name: str, tmp_path: Path) -> None:
+    files = grid.create_collection(name, partitions=1, limits={"bytes": "1MiB"})
+    files.put_file("map", first := make(tmp_path / "first", 1))
+    large = make(tmp_path / "large", *range(8))
+    for key in "map", "new":
+        assert "QUOTA" in node.run("file", "put", f"{name}/{key}", str(large), code=1)
+        assert files.count("*/*") == 1
+        with pytest.raises(odgm.Quota):
+            files.put_file(key, large)
+        assert files.count("*/*") == 1
+    assert holds(files, "map", first)
+
+
+def test_a_download_installs_only_its_own_partial_file(
+    node: Node, proxy: Proxy, things: odgm.Collection, tmp_path: Path
+) -> None:
+    things.put_file("map", make(tmp_path / "source", 1, 2))
+    target, partial = tmp_path / "target", tmp_path / ".target.partial"
+
+    def swap(*_: int) -> None:
+        make(tmp_path / "other", 3).rename(partial)
+
+    proxy.reply_bytes_per_second = CHUNK // 2
+    with node.command("file", "get", f"{things.name}/map", str(target), "--connect", proxy.endpoint) as process:
+        until(lambda: proxy.reply_bytes > CHUNK // 4)
+        swap()
+        assert "was removed" in process.communicate(timeout=DEADLINE)[1]
+    with pytest.raises(OSError, match="was removed"):
+        things.get_file("map", target, progress=swap)
+    assert partial.exists() and not target.exists()
+
+
+def test_a_target_may_be_a_link_to_a_new_long_name(node: Node, things: odgm.Collection, tmp_path: Path) -> None:
+    things.put_file("map", source := make(tmp_path / "source", 1))
+    (link := tmp_path / "link").symlink_to("n" * 255)
+    for get in lambda: things.get_file("map", link), lambda: node.run("file", "get", f"{things.name}/map", str(link)):
+        get()
+        assert link.is_symlink() and link.read_bytes() == source.read_bytes()
+        link.resolve().unlink()
+
+
+def test_follow_waits_for_its_collection(node: Node, grid: odgm.Grid, name: str, tmp_path: Path) -> None:
+    follow = "file", "get", "--follow", f"{name}/map"
+    assert "existing directory" in node.run(*follow, str(tmp_path / "absent/target"), code=2)
+    with node.command(*follow, str(target := tmp_path / "target")) as process, contextlib.ExitStack() as stack:
+        stack.callback(process.kill)
+        assert process.stdout and process.stderr and "waiting" in process.stderr.readline()
+        grid.create_collection(name, partitions=1).put_file("map", source := make(tmp_path / "source", 1))
+        assert process.stdout.readline() and target.read_bytes() == source.read_bytes()
+
+
 def test_a_kind_without_conditions_is_unsupported(node: Node, grid: odgm.Grid, name: str) -> None:
     with pytest.raises(odgm.Unsupported):
         grid.create_collection(name, partitions=1, replication="mst").put_file("map", __file__)
@@ -272,6 +323,14 @@ def test_a_mirror_never_exposes_a_partial_version(
             assert named <= stored
             if len(named) == 4:
                 break
+    abandon(source, "map", lost := make(tmp_path / "lost", 7, 8))
+    assert not node.run("mirror", name, "--to", "site", "--check", *options)["missing"]
+    # A slow copy finds the same: the source has removed a part of its version, and of the target's.
+    source.put_file("map", lost)
+    source.delete(chunk_key("map", 8))
+    source.delete(chunk_key("map", 3))
+    node.run(*mirror)
+    assert holds(target, "map", file)
 
 
 def test_a_sync_moves_whole_versions_and_no_cleanup(

@@ -66,8 +66,14 @@ async fn show(transfer: FileTransfer, verb: &str, ends: &FileEnds, format: Forma
     progress::summary(format, Stream::Stdout, started, &text, fields)
 }
 
-/// Returns only if the first attempt shows a mistake, or the file can no longer be watched.
+/// Returns only if the arguments are wrong, or the file can no longer be watched.
 async fn follow(common: &Common, ends: &FileEnds) -> Result<(), Failure> {
+    if ends.file.is_dir() || !ends.file.with_file_name(".").is_dir() {
+        return Err(Failure::Usage(format!(
+            "{} must be a file in an existing directory",
+            ends.file.display()
+        )));
+    }
     let files = Box::pin(connect(common)).await?.collection(ends.key.collection.as_str())?;
     let mut watch = files.watch_file(&ends.key.path)?;
     match files.open_file(&ends.key.path).await {
@@ -75,24 +81,22 @@ async fn follow(common: &Common, ends: &FileEnds) -> Result<(), Failure> {
         opened => drop(opened?),
     }
     let mut delay = None;
-    let mut is_first = true;
     loop {
         tokio::time::timeout(delay.unwrap_or(Duration::MAX), watch.changed()).await.unwrap_or(Ok(()))?;
         delay = match get(&files, ends, common.output).await {
-            Err(Failure::Client(error)) if !is_first || may_pass(&error) => {
+            Err(Failure::Client(error)) => {
                 output::say(&format!("{error}; keeping {} and retrying", ends.file.display()));
                 let is_outage = matches!(error, ClientError::Unknown { .. });
                 Some(delay.filter(|_| !is_outage).map_or(FIRST_DELAY, |last| MAX_DELAY.min(last * 2)))
             }
             done => done.map(|()| None)?,
         };
-        is_first = false;
     }
 }
 
 fn may_pass(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { .. } | ClientError::DamagedFile(_))
-        || error.code() == Some(Code::NotFound)
+        || matches!(error.code(), Some(Code::NotFound | Code::NoCollection))
 }
 
 /// A robot may start without a link.

@@ -3,15 +3,16 @@
 //! Both sides are read in key order, a page at a time. The keys of one source partition may be spread over
 //! several partitions of the target, which are merged.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash;
 
 use odgm_shard_client::copy::{Reader, Write};
 use odgm_shard_client::{Found, Listed, Lister};
+use odgm_shard_protocol::model::file::Sha256;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::files::ManifestLast;
+use super::files::{ManifestLast, is_unused, used_chunks};
 use crate::end::{End, next_page};
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::now_unix_ms;
@@ -243,11 +244,20 @@ pub(super) struct Comparison {
     /// The object that was deleted last, with all its entries.
     deleted: Option<ObjectId>,
     files: ManifestLast,
+    /// The chunks of the last file of the source.
+    used: BTreeSet<Sha256>,
 }
 
 impl Comparison {
     pub(super) fn new(wanted: Wanted, present: Present) -> Self {
-        Comparison { wanted, present, rewritten: None, deleted: None, files: ManifestLast::default() }
+        Comparison {
+            wanted,
+            present,
+            rewritten: None,
+            deleted: None,
+            files: ManifestLast::default(),
+            used: BTreeSet::new(),
+        }
     }
 
     /// Returns the next writes, or `None` at the end. `examined` sees every key of the source. After an error,
@@ -275,16 +285,26 @@ impl Comparison {
         Ok((!writes.is_empty()).then_some(writes))
     }
 
-    /// Returns the next key of either side, or `None` at the end.
+    /// Returns the next key of either side, or `None` at the end. Unused chunks are skipped, because each side
+    /// removes them in its own time.
     pub(super) async fn next_difference(&mut self) -> Result<Option<(ObjectKey, Difference)>, Problem> {
-        Ok(self.next_pair().await?.map(|pair| match pair {
-            Pair::Extra(key) => (key, Difference::Extra),
-            Pair::Wanted(listed, None) => (listed.key, Difference::Missing),
-            Pair::Wanted(listed, Some(present)) if present.equals(&listed.found) => {
-                (listed.key, Difference::None)
+        while let Some(pair) = self.next_pair().await? {
+            if let Pair::Wanted(Listed { key: ObjectKey { entry: None, .. }, found }, _) = &pair {
+                self.used = used_chunks(found);
             }
-            Pair::Wanted(listed, Some(_)) => (listed.key, Difference::Content),
-        }))
+            let (key, difference) = match pair {
+                Pair::Extra(key) => (key, Difference::Extra),
+                Pair::Wanted(listed, None) => (listed.key, Difference::Missing),
+                Pair::Wanted(listed, Some(present)) if present.equals(&listed.found) => {
+                    (listed.key, Difference::None)
+                }
+                Pair::Wanted(listed, Some(_)) => (listed.key, Difference::Content),
+            };
+            if !is_unused(&key, &self.used) {
+                return Ok(Some((key, difference)));
+            }
+        }
+        Ok(None)
     }
 
     async fn next_pair(&mut self) -> Result<Option<Pair>, Problem> {

@@ -1,8 +1,11 @@
 //! Keeps the files of the target whole: a manifest is written after its chunks, and old chunks are deleted after it.
 
+use std::collections::BTreeSet;
+
 use odgm_shard_client::copy::{Loader, Write};
-use odgm_shard_client::{Consistency, Listed};
-use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, chunk_hash, chunk_key};
+use odgm_shard_client::{Consistency, Found, Listed};
+use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, Sha256, chunk_hash, chunk_key};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 
 use crate::end::End;
 use crate::problem::{At, Problem, Side};
@@ -30,32 +33,62 @@ impl ManifestLast {
     }
 }
 
-/// Writes to the target. Without a fence, it neither applies the writes in order nor knows that it is a copy, so it
-/// may have removed the chunks that arrived before a long outage.
+/// Writes to the target, except for what would damage a file there: a manifest without all its chunks, and the delete
+/// of a chunk that is in use. Either side may have removed chunks during a long copy or an outage.
 pub(super) async fn write(
     loader: &mut Loader,
-    [source, target]: [&End; 2],
+    ends @ [_, target]: [&End; 2],
     writes: Vec<Write>,
 ) -> Result<(), Problem> {
     let mut pending = Vec::with_capacity(writes.len());
-    for write in writes {
-        let value = write.value.as_ref().filter(|_| target.fence.is_none());
-        let Some(manifest) = value.and_then(|value| Manifest::of(&write.key, value)) else {
+    let is_chunk_delete = |write: &Write| write.value.is_none() && chunk_hash(&write.key).is_some();
+    let mut writes = writes.into_iter().peekable();
+    while let Some(write) = writes.next() {
+        if let Some(manifest) = write.value.as_ref().and_then(|value| Manifest::of(&write.key, value)) {
+            store(loader, std::mem::take(&mut pending)).await?;
+            if Box::pin(complete(loader, ends, &write.key.object, &manifest)).await? {
+                store(loader, vec![write]).await?;
+            }
+        } else if is_chunk_delete(&write) {
+            store(loader, std::mem::take(&mut pending)).await?;
+            let own = ObjectKey { object: write.key.object.clone(), entry: None };
+            let found = Box::pin(target.client.find(&target.name, &own, Consistency::Strongest)).await;
+            let used = found.at(Side::Target)?.as_ref().map(used_chunks).unwrap_or_default();
+            let more = || writes.next_if(|next| next.key.object == own.object && is_chunk_delete(next));
+            let deletes = std::iter::once(write).chain(std::iter::from_fn(more));
+            pending.extend(deletes.filter(|delete| is_unused(&delete.key, &used)));
+        } else {
             pending.push(write);
-            continue;
-        };
-        store(loader, std::mem::take(&mut pending)).await?;
-        let object = &write.key.object;
-        for hash in target.client.missing_chunks(&target.name, object, &manifest).await.at(Side::Target)? {
-            let key = chunk_key(object, hash);
-            let found = Box::pin(source.client.find(&source.name, &key, Consistency::Strongest)).await;
-            // If the source has removed this version, the change that replaced it follows.
-            let Some(found) = found.at(Side::Source)? else { break };
-            store(loader, vec![Listed { key, found }.into()]).await?;
         }
-        store(loader, vec![write]).await?;
     }
     loader.write(pending).await.at(Side::Target)
+}
+
+/// Returns the chunks that the own value of an object names.
+pub(super) fn used_chunks(own: &Found) -> BTreeSet<Sha256> {
+    let manifest = (own.encoding == FILE_ENCODING).then(|| Manifest::parse(&own.value).ok());
+    manifest.flatten().map(|manifest| manifest.hashes()).unwrap_or_default()
+}
+
+pub(super) fn is_unused(key: &ObjectKey, used: &BTreeSet<Sha256>) -> bool {
+    chunk_hash(key).is_some_and(|hash| !used.contains(&hash))
+}
+
+/// Copies the chunks that the target lacks. Returns false if the source has removed this version, in which case the
+/// change that replaced it follows.
+async fn complete(
+    loader: &mut Loader,
+    [source, target]: [&End; 2],
+    object: &ObjectId,
+    manifest: &Manifest,
+) -> Result<bool, Problem> {
+    for hash in target.client.missing_chunks(&target.name, object, manifest).await.at(Side::Target)? {
+        let key = chunk_key(object, hash);
+        let found = source.client.find(&source.name, &key, Consistency::Strongest).await;
+        let Some(found) = found.at(Side::Source)? else { return Ok(false) };
+        store(loader, vec![Listed { key, found }.into()]).await?;
+    }
+    Ok(true)
 }
 
 async fn store(loader: &mut Loader, writes: Vec<Write>) -> Result<(), Problem> {

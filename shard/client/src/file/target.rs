@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 use rustix::fs::OFlags;
 
-use super::local::{Local, blocking};
+use super::local::{Local, blocking, hash};
 use crate::Result;
+
+/// Longer names leave no room for the suffix, and are replaced by their hash.
+const MAX_NAME_BYTES: usize = 246;
 
 pub(super) struct Target {
     path: PathBuf,
@@ -26,9 +29,12 @@ impl Target {
             Err(error) if error.kind() != ErrorKind::NotFound || path.to_string_lossy().ends_with('/') => {
                 return Err(error);
             }
+            Err(_) if path.is_symlink() => return Target::open(&path.with_file_name(path.read_link()?)),
             Err(_) => (std::path::absolute(path)?, None),
         };
         let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
+        let short = (name.len() > MAX_NAME_BYTES).then(|| hash(name.as_encoded_bytes()).to_string());
+        let name = short.as_ref().map_or(name, OsStr::new);
         let partial =
             path.with_file_name(OsString::from_iter([OsStr::new("."), name, OsStr::new(".partial")]));
         let file = File::options()
@@ -38,13 +44,11 @@ impl Target {
             .truncate(false)
             .mode(path.metadata().map_or(0o666, |old| (old.mode() & 0o777) | 0o600))
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-            .open(&partial)?;
-        let inode = file.metadata()?.ino();
-        match file.try_lock() {
-            // The last holder may have renamed the file since it was opened.
-            Ok(()) if partial.metadata().is_ok_and(|now| now.ino() == inode) => {
-                Ok(Target { path, old, partial: Local { file: Arc::new(file), path: partial.into() } })
-            }
+            .open(&partial)
+            .map_err(|error| io::Error::other(format!("cannot open {}: {error}", partial.display())))?;
+        let partial = Local { file: Arc::new(file), path: partial.into() };
+        match partial.file.try_lock() {
+            Ok(()) if has_its_name(&partial) => Ok(Target { path, old, partial }),
             Err(TryLockError::Error(error)) => Err(error),
             _ => Err(io::Error::other("another download is writing this file")),
         }
@@ -79,6 +83,9 @@ impl Target {
                 let _ = std::os::unix::fs::fchown(&*partial.file, Some(old.uid()), Some(old.gid()));
                 let _ = partial.file.set_permissions(Permissions::from_mode(old.mode() & 0o777));
             }
+            if !has_its_name(&partial) {
+                return Err(io::Error::other("the partial file was removed during the download"));
+            }
             fs::rename(&partial.path, path)?;
             File::open(path.parent().unwrap_or(path))?.sync_all()
         })
@@ -87,6 +94,13 @@ impl Target {
 
     /// Removes the partial file. If that fails, the next download uses it.
     pub(super) async fn discard(&self) {
-        let _ = tokio::fs::remove_file(&self.partial.path).await;
+        let partial = self.partial.clone();
+        let remove = move |path: &Path| if has_its_name(&partial) { fs::remove_file(path) } else { Ok(()) };
+        let _ = blocking(&self.partial.path, remove).await;
     }
+}
+
+/// After a rename or a removal, the name may belong to another download.
+fn has_its_name(partial: &Local) -> bool {
+    matches!((partial.file.metadata(), partial.path.metadata()), (Ok(open), Ok(named)) if open.ino() == named.ino())
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use odgm_shard_protocol::model::file::{FILE_ENCODING, MAX_VALUE_BYTES, Manifest};
+use odgm_shard_protocol::model::file::{FILE_ENCODING, MAX_VALUE_BYTES, Manifest, chunk_key};
 use odgm_shard_protocol::protocol::Code;
 
 use super::local::{Hasher, Local, blocking, failure, hash, spans};
@@ -35,6 +35,11 @@ pub(super) async fn run(remote: Remote, path: PathBuf, mut reporter: Reporter) -
             Err(ClientError::Refused(refusal)) if refusal.code == Code::TooLarge => {
                 let lower = refusal.facts.get("limit").and_then(|it| it.as_u64()).filter(|it| *it < limit);
                 limit = lower.ok_or(ClientError::Refused(refusal))?;
+            }
+            Err(error) if error.code() == Some(Code::Quota) => {
+                // What remains is removed after the grace period.
+                let _ = withdraw(&remote, &manifest).boxed().await;
+                return Err(error);
             }
             done => return done,
         }
@@ -144,4 +149,23 @@ async fn commit(remote: &Remote, manifest: &Manifest, seen: Option<&Found>) -> R
         }
         done => done.map(|_| true),
     }
+}
+
+/// Deletes the chunks of a refused version, which would keep the quota full. Stops if another client changes the object.
+async fn withdraw(remote: &Remote, manifest: &Manifest) -> Result<()> {
+    let Remote { client, collection, key, .. } = remote;
+    let (stored, Some(first)) = list_chunks(client, collection, &key.object).await? else { return Ok(()) };
+    let mut unused = &stored & &manifest.hashes();
+    if remote.stamp().await?.is_some() {
+        unused = &unused - &remote.version().await?.manifest.hashes();
+    }
+    let mut revision = first.revision;
+    for hash in unused {
+        let chunk = chunk_key(&key.object, hash);
+        let place = (collection, first.incarnation);
+        let done =
+            client.edit_in(place, &chunk, Edit::Delete, Condition::Revision(revision), wire::generated_rid());
+        revision = done.await?.revision;
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::Code;
 use odgm_transport::session::Timestamp;
 
 use super::remote::Remote;
@@ -35,10 +36,11 @@ impl FileWatch {
         Ok(FileWatch { remote, events, seen: None })
     }
 
-    /// Returns when the file exists, and may have changed since the last return. Waits out outages. Cancel-safe.
+    /// Returns when the file exists, and may have changed since the last return. Waits out outages, and for a
+    /// missing collection. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the collection does not exist, or the login may not read the file.
+    /// Fails if the login may not read the file.
     pub async fn changed(&mut self) -> Result<()> {
         loop {
             match self.remote.stamp().await {
@@ -46,6 +48,7 @@ impl FileWatch {
                     self.seen = found.timestamp;
                     return Ok(());
                 }
+                Err(error) if error.code() == Some(Code::NoCollection) || error.is_misdirected() => {}
                 Err(error) if !error.is_temporary() => return Err(error),
                 _ => {}
             }

@@ -17,6 +17,8 @@ from .manifest import Manifest
 FilePath: TypeAlias = str | os.PathLike[str]
 _T = TypeVar("_T")
 _READ_BYTES = 1 << 20
+_MAX_NAME_BYTES = 246
+"""Longer names leave no room for the suffix, and are replaced by their hash."""
 
 
 async def offload(work: Callable[[], _T]) -> _T:
@@ -88,6 +90,8 @@ class Target:
             old = self._path.stat()
             os.fchmod(self.partial.fileno(), old.st_mode & 0o777)
             os.fchown(self.partial.fileno(), old.st_uid, old.st_gid)
+        if not _has_its_name(self.partial):
+            raise OSError(errno.ENOENT, "the partial file was removed during the download", str(self._path))
         # Not in a thread, which a cancelled task would leave running without the lock.
         os.replace(self.partial.name, self._path)
         await offload(self._sync_directory)
@@ -101,27 +105,39 @@ class Target:
 
     def discard(self) -> None:
         with contextlib.suppress(OSError):
-            os.unlink(self.partial.name)
+            if _has_its_name(self.partial):
+                os.unlink(self.partial.name)
+
+
+def _has_its_name(partial: BinaryIO) -> bool:
+    """After a rename or a removal, the name may belong to another download."""
+    try:
+        return os.path.samestat(os.fstat(partial.fileno()), os.stat(partial.name))
+    except FileNotFoundError:
+        return False
 
 
 @contextlib.contextmanager
 def open_target(given: FilePath) -> Iterator[Target]:
     import fcntl  # Windows lacks it, but can use the rest of the package.
 
-    path = Path(given).resolve()
+    if os.fspath(given).endswith("/"):
+        raise OSError(errno.EINVAL, "not a regular file", os.fspath(given))
+    path = Path(os.path.realpath(given))
+    encoded = os.fsencode(path.name)
+    stem = hashlib.sha256(encoded).hexdigest() if len(encoded) > _MAX_NAME_BYTES else path.name
     with contextlib.ExitStack() as files:
-        old = files.enter_context(open_regular(path)) if path.exists() else None
+        old = files.enter_context(open_regular(path)) if os.path.lexists(path) else None
         mode = path.stat().st_mode & 0o777 | 0o600 if old else 0o666
 
         def create(name: str, flags: int) -> int:
             return os.open(name, flags | os.O_CREAT | os.O_NOFOLLOW, mode)
 
-        partial = files.enter_context(open(path.with_name(f".{path.name}.partial"), "r+b", opener=create))
+        partial = files.enter_context(open(path.with_name(f".{stem}.partial"), "r+b", opener=create))
         try:
             fcntl.flock(partial, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # The last holder may have renamed the file since it was opened.
-            is_held = os.path.samestat(os.fstat(partial.fileno()), os.stat(partial.name))
-        except (BlockingIOError, FileNotFoundError):
+            is_held = _has_its_name(partial)
+        except BlockingIOError:
             is_held = False
         if not is_held:
             raise BlockingIOError(errno.EAGAIN, "another download is writing this file", str(path))

@@ -97,6 +97,18 @@ class Remote:
             return False
         return True
 
+    async def withdraw(self, manifest: Manifest) -> None:
+        """Deletes the chunks of a refused version, until another client changes the object."""
+        stored, seen = await self.chunks()
+        if seen is None:
+            return
+        used = (await self.version())[0].chunks if await self.own_value() else []
+        for chunk in stored.intersection(manifest.chunks).difference(used):
+            condition = {"if_revision": seen.revision, "incarnation": seen.incarnation}
+            request = Request({"op": "delete", "rid": os.urandom(16).hex(), **condition})
+            reply = await self._ask("@cmd", self._key(chunk), request)
+            seen = _decode.item(reply.samples[0], self.client.root_chunks + 2)
+
     def damaged(self, problem: str) -> DamagedFile:
         return DamagedFile(f"the file {self} is damaged: {problem}")
 

@@ -1,12 +1,13 @@
 """An upload sends the missing chunks, and puts the manifest if the object is as it was when a list showed them all."""
 
+import contextlib
 import hashlib
 import os
 import random
 import time
 from typing import BinaryIO
 
-from .._errors import Conflict, Exists, TooLarge
+from .._errors import Conflict, Error, Exists, Quota, TooLarge
 from .local import FilePath, open_regular, read_chunk
 from .manifest import FILE_ENCODING, MAX_VALUE_BYTES, Manifest
 from .remote import Remote
@@ -33,6 +34,10 @@ async def put_file(remote: Remote, path: FilePath, progress: Progress | None) ->
                 if refusal.details.get("limit", limit) >= limit:
                     raise
                 limit = refusal.details["limit"]
+            except Quota:
+                with contextlib.suppress(Error):  # What remains is removed after the grace period.
+                    await remote.withdraw(manifest)
+                raise
 
 
 def _changed(source: BinaryIO) -> OSError:
