@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -111,7 +111,7 @@ def finalize(nodes: list[Node], old: Path, load: Load) -> None:
     start(last, PROGRAM)
     until(last.is_ready)
     load.check()
-    moment = datetime.now(timezone.utc).isoformat()
+    moment = datetime.now(UTC).isoformat()
     run(old, first, "delete", "undone/a")
     assert run(PROGRAM, first, "get", "undone/a", "--at", moment)["value"] == "old"
     run(PROGRAM, first, "cluster", "check")

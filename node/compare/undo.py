@@ -26,7 +26,7 @@ def run(program: str, objects: int, directory: pathlib.Path) -> None:
         output("import", "robots", str(source), "--id", "id", "--history", "never")
         assert not json.loads(output("history", "robots", "-o", "json"))
         exported = output("export", "robots")
-        before = datetime.datetime.now(datetime.timezone.utc).isoformat()
+        before = datetime.datetime.now(datetime.UTC).isoformat()
         measure(odgm, objects, "delete", "robots/*", "--yes")
         assert not output("list", "robots")
         with earlier.open("w") as file:

@@ -186,18 +186,18 @@ def test_no_state_from_before_a_repartition_or_a_restore_is_served(node, grid, t
 
 def test_earlier_states_survive_changes_of_leader(tmp_path):
     choose, states = random.Random(1), {}
-    with running(prepare_cluster(tmp_path, {"name": "things", "partitions": 3})) as nodes:
-        with odgm.connect(nodes[0].endpoint, timeout=30) as grid:
-            things = grid.collection("things")
-            for number in range(4):
-                if number == 2:
-                    serving = {shard["serving"] for shard in nodes[0].run("meta", "things")["shards"]}
-                    max(nodes[1:], key=lambda node: node.name in serving).kill()
-                for _ in range(15):
-                    path = f"k{choose.randrange(8)}{choose.choice(['', '/a', '/b'])}"
-                    things.put(path, str(choose.random())) if choose.random() < 0.7 else things.delete(path)
-                states[now()] = state(things)
-            for moment, expected in states.items():
-                assert state_at(nodes[0], "things", moment) == expected
-            left = {path for path, action in undo(nodes[0], "things/*", min(states), "--yes").items() if action == "has_entries"}
-            assert {path: value for path, value in state(things).items() if path not in left} == states[min(states)]
+    nodes = prepare_cluster(tmp_path, {"name": "things", "partitions": 3})
+    with running(nodes), odgm.connect(nodes[0].endpoint, timeout=30) as grid:
+        things = grid.collection("things")
+        for number in range(4):
+            if number == 2:
+                serving = {shard["serving"] for shard in nodes[0].run("meta", "things")["shards"]}
+                max(nodes[1:], key=lambda node: node.name in serving).kill()
+            for _ in range(15):
+                path = f"k{choose.randrange(8)}{choose.choice(['', '/a', '/b'])}"
+                things.put(path, str(choose.random())) if choose.random() < 0.7 else things.delete(path)
+            states[now()] = state(things)
+        for moment, expected in states.items():
+            assert state_at(nodes[0], "things", moment) == expected
+        left = {path for path, action in undo(nodes[0], "things/*", min(states), "--yes").items() if action == "has_entries"}
+        assert {path: value for path, value in state(things).items() if path not in left} == states[min(states)]
