@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 use super::local::{Local, blocking, hash};
 use crate::Result;
 
-/// Longer names leave no room for the suffix, and are replaced by their hash.
+/// Longer names are replaced by their hash, so that the suffix fits.
 const MAX_NAME_BYTES: usize = 246;
 
 pub(super) struct Target {

@@ -18,7 +18,7 @@ FilePath: TypeAlias = str | os.PathLike[str]
 _T = TypeVar("_T")
 _READ_BYTES = 1 << 20
 _MAX_NAME_BYTES = 246
-"""Longer names leave no room for the suffix, and are replaced by their hash."""
+"""Longer names are replaced by their hash, so that the suffix fits."""
 
 
 async def offload(work: Callable[[], _T]) -> _T:
