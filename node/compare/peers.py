@@ -1,15 +1,21 @@
 """Runs the same load against three nodes each of odgm, etcd and NATS on this machine, and prints medians.
 
-peers.py LOAD PROGRAM... [--system NAME]... [--workload NAME]...
+peers.py LOAD PROGRAM... [--system NAME]... [--workload NAME]... [--sync-ms MS] [--rtt-ms MS]
 
 LOAD is the program in `peers/`, and each PROGRAM is a build of odgm. `etcd` and `nats-server` must be on the PATH.
 The systems take turns. Each turn starts a new cluster, so that only one runs at a time. A turn that fails
 is reported and left out, and the exit code is then 1.
+
+`written_per_byte` is what a node writes to storage during the measurement, per byte of the values put.
+`--sync-ms` and `--rtt-ms` need root, `cc` and `ip`. `--sync-ms` also needs Linux 6.9, and keeps the data in memory.
 """
 import argparse
 import contextlib
+import itertools
 import json
+import math
 import pathlib
+import signal
 import socket
 import statistics
 import subprocess
@@ -18,19 +24,27 @@ import tempfile
 import time
 import urllib.request
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+
+from hardware.disk import measure_sync_ms, slow_disk
+from hardware.host import INTERRUPTS, cleanup, compile_helper, isolate
+from hardware.network import Host, measure_round_trip_ms, slow_network
 
 NODES = range(3)
+LOOPBACK = [Host() for _ in NODES]
 WORKLOADS = ["get:64", "trickle", "put:64", "put:1", "event", "put:1024", "large:16"]
 # The client and the number of partitions.
-ODGM = {"rust": ("odgm", 4), "zenoh": ("zenoh:4", 4), "rust-64": ("odgm", 64), "zenoh-64": ("zenoh:64", 64)}
+ODGM = {"rust": ("odgm", 4), "zenoh": ("zenoh:4", 4), "rust-1": ("odgm", 1),
+        "rust-64": ("odgm", 64), "zenoh-64": ("zenoh:64", 64)}
 # The sync interval.
 NATS = {"nats-synced": "always", "nats": "2m"}
-COLUMNS = {"rate": ",.0f", "p50_ms": ".2f", "p99_ms": ".2f", "server_us": ".0f", "client_us": ".0f", "cores": ".2f"}
-# How long etcd and NATS get to elect their leaders.
-ELECTION_SECONDS = 3
+COLUMNS = {"rate": ",.0f", "p50_ms": ".2f", "p99_ms": ".2f", "server_us": ".0f", "client_us": ".0f", "cores": ".2f",
+           "written_per_byte": ".2f"}
 
 Ports = list[list[int]]
+# The same ports as HOST:PORT.
+Endpoints = list[list[str]]
+Result = dict[str, float | None]
 
 
 def free_ports() -> Ports:
@@ -40,35 +54,37 @@ def free_ports() -> Ports:
                 for _ in NODES]
 
 
-def odgm(program: str, partitions: int, ports: Ports, directory: pathlib.Path) -> Iterator[list[str]]:
-    for node, (client, peer, http) in enumerate(ports):
+def odgm(program: str, partitions: int, endpoints: Endpoints, directory: pathlib.Path) -> Iterator[list[str]]:
+    for node, (client, peer, http) in enumerate(endpoints):
         config = directory / f"{node}.yaml"
         config.write_text(json.dumps({
-            "node": {"name": f"odgm-{node}", "data_dir": f"data-{node}"},
-            "cluster": {"listen": [f"tcp/127.0.0.1:{peer}"], "peers": [f"tcp/127.0.0.1:{it[1]}" for it in ports],
+            "node": {"name": f"odgm-{node}", "data_dir": f"disk-{node}/data"},
+            "cluster": {"listen": [f"tcp/{peer}"], "peers": [f"tcp/{it[1]}" for it in endpoints],
                         "expected_nodes": 3, "bootstrap": "odgm-0"},
-            "zenoh": {"listen": [f"tcp/127.0.0.1:{client}"]},
-            "http": {"listen": f"127.0.0.1:{http}"},
+            "zenoh": {"listen": [f"tcp/{client}"]},
+            "http": {"listen": http},
             "collections": [{"name": "default", "partitions": partitions, "replicas": 3}],
         }))
         yield [program, "start", "--config", str(config)]
 
 
-def etcd(ports: Ports) -> Iterator[list[str]]:
-    members = ",".join(f"etcd-{node}=http://127.0.0.1:{ports[node][1]}" for node in NODES)
+def etcd(endpoints: Endpoints) -> Iterator[list[str]]:
+    members = ",".join(f"etcd-{node}=http://{endpoints[node][1]}" for node in NODES)
     for node in NODES:
-        client, peer = (f"http://127.0.0.1:{port}" for port in ports[node][:2])
+        client, peer, http = (f"http://{it}" for it in endpoints[node])
         yield ["etcd", "--name", f"etcd-{node}", "--initial-cluster", members, "--listen-client-urls", client,
-               "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+               "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+               "--listen-metrics-urls", http, "--data-dir", f"disk-{node}/data"]
 
 
-def nats(sync: str, ports: Ports, directory: pathlib.Path) -> Iterator[list[str]]:
+def nats(sync: str, endpoints: Endpoints, directory: pathlib.Path) -> Iterator[list[str]]:
     (directory / "nats.conf").write_text(f'jetstream {{ sync_interval: "{sync}" }}')
-    routes = ",".join(f"nats://127.0.0.1:{it[1]}" for it in ports)
-    for node, (client, peer, _) in enumerate(ports):
-        yield ["nats-server", "--config", "nats.conf", "--name", f"nats-{node}", "--store_dir", f"data-{node}",
-               "--addr", "127.0.0.1", "--port", str(client), "--cluster_name", "bench", "--routes", routes,
-               "--cluster", f"nats://127.0.0.1:{peer}"]
+    routes = ",".join(f"nats://{it[1]}" for it in endpoints)
+    for node, (client, peer, http) in enumerate(endpoints):
+        address, port = client.split(":")
+        yield ["nats-server", "--config", "nats.conf", "--name", f"nats-{node}", "--store_dir", f"disk-{node}/data",
+               "--addr", address, "--port", port, "--cluster_name", "bench", "--routes", routes,
+               "--cluster", f"nats://{peer}", "--http_port", http.split(":")[1]]
 
 
 def until(what: str, holds: Callable[[], bool]) -> None:
@@ -79,38 +95,80 @@ def until(what: str, holds: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
-def is_ready(ports: Ports) -> bool:
+def is_ready(ports: Ports, hosts: Sequence[Host] = LOOPBACK, path: str = "readyz") -> bool:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        return all(urllib.request.urlopen(f"http://127.0.0.1:{it[2]}/readyz").status == 200 for it in ports)
+        return all(direct.open(f"http://{host.address}:{it[2]}/{path}").status == 200 for host, it in zip(hosts, ports))
     except OSError:
         return False
 
 
-def turn(system: str, program: str, arguments: argparse.Namespace) -> Iterator[dict[str, float]]:
-    with tempfile.TemporaryDirectory(dir=arguments.dir) as name, contextlib.ExitStack() as stack:
-        directory, ports = pathlib.Path(name), free_ports()
+class Machines:
+    """The hosts of the nodes, and new disks for each turn."""
+
+    def __init__(self, arguments: argparse.Namespace, stack: contextlib.ExitStack) -> None:
+        self._parent, self._sync_ms = arguments.dir, arguments.sync_ms
+        if arguments.sync_ms is not None or arguments.rtt_ms is not None:
+            isolate()
+        helpers = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self._disk_server = None if arguments.sync_ms is None else compile_helper("slow_disk", helpers)
+        self.hosts = LOOPBACK
+        if arguments.rtt_ms is not None:
+            switch = compile_helper("slow_switch", helpers)
+            self.hosts = stack.enter_context(slow_network(switch, len(NODES), arguments.rtt_ms))
+
+    def new_disks(self, stack: contextlib.ExitStack) -> pathlib.Path:
+        """Returns a temporary directory that contains `disk-N` for each node."""
+        directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=self._parent))).resolve()
+        for disk in (directory / f"disk-{node}" for node in NODES):
+            disk.mkdir()
+            if self._disk_server:
+                stack.enter_context(slow_disk(self._disk_server, disk, self._sync_ms))
+        return directory
+
+    def print_delays(self) -> None:
+        with cleanup() as stack:
+            directory = self.new_disks(stack)
+            syncs = [measure_sync_ms(directory / f"disk-{node}") for node in NODES]
+        nodes = [measure_round_trip_ms(*pair) for pair in itertools.combinations(self.hosts, 2)]
+        client = [measure_round_trip_ms(Host(), host) for host in self.hosts]
+        for name, times in ("sync", syncs), ("round trip between nodes", nodes), ("round trip to the client", client):
+            print(f"- {name}: {', '.join(f'{it:.2f}' for it in times)} ms")
+        print(flush=True)
+
+
+def turn(system: str, program: str, machines: Machines, arguments: argparse.Namespace) -> Iterator[Result]:
+    with cleanup() as stack:
+        directory, ports = machines.new_disks(stack), free_ports()
+        endpoints = [[f"{host.address}:{port}" for port in it] for host, it in zip(machines.hosts, ports)]
         if system in ODGM:
-            client, commands = ODGM[system][0], odgm(program, ODGM[system][1], ports, directory)
+            client, health, commands = ODGM[system][0], "readyz", odgm(program, ODGM[system][1], endpoints, directory)
         elif system in NATS:
-            client, commands = "nats", nats(NATS[system], ports, directory)
+            client, health, commands = "nats", "healthz", nats(NATS[system], endpoints, directory)
         else:
-            client, commands = "etcd", etcd(ports)
+            client, health, commands = "etcd", "health", etcd(endpoints)
         pids = []
-        for command in commands:
-            node = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-            stack.enter_context(node)
-            stack.callback(node.kill)
+        for host, command in zip(machines.hosts, commands):
+            with host.entered():
+                node = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                stack.enter_context(node)
+                stack.callback(node.kill)
             pids.append(str(node.pid))
-        if system in ODGM:
-            until("the nodes are not ready", lambda: is_ready(ports))
-        time.sleep(1 if system in ODGM else ELECTION_SECONDS)
-        load = [arguments.load, client, ",".join(str(it[0]) for it in ports), ",".join(pids), arguments.seconds]
+        until("the nodes are not ready", lambda: is_ready(ports, machines.hosts, health))
+        time.sleep(1)
+        load = [arguments.load, client, ",".join(it[0] for it in endpoints), ",".join(pids), arguments.seconds]
         ended = subprocess.run([*load, *arguments.workload], stdout=subprocess.PIPE, check=False)
-        yield from map(json.loads, ended.stdout.splitlines())
-        ended.check_returncode()
+    yield from map(json.loads, ended.stdout.splitlines())
+    ended.check_returncode()
 
 
-def main() -> None:
+def milliseconds(text: str) -> float:
+    if not 0 <= float(text) < math.inf:
+        raise ValueError(text)
+    return float(text)
+
+
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("load")
     parser.add_argument("programs", type=pathlib.Path, nargs="+")
@@ -118,26 +176,53 @@ def main() -> None:
     parser.add_argument("--workload", action="append", help="put:CALLERS, large:CALLERS, get:CALLERS, event or trickle")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", default="2")
-    parser.add_argument("--dir", help="a directory on the disk to measure")
+    disk = parser.add_mutually_exclusive_group()
+    disk.add_argument("--dir", help="a directory on the disk to measure")
+    disk.add_argument("--sync-ms", type=milliseconds, help="give each node a disk whose cache flushes take this long")
+    parser.add_argument("--rtt-ms", type=milliseconds, help="add this to the round trip between nodes")
     arguments = parser.parse_args()
     arguments.workload = arguments.workload or WORKLOADS
+    return arguments
+
+
+def cell(rounds: list[Result], column: str) -> str:
+    values = [value for it in rounds if (value := it[column]) is not None]
+    return format(statistics.median(values), COLUMNS[column]) if values else "-"
+
+
+def compare(machines: Machines, arguments: argparse.Namespace) -> int:
+    """Runs all turns, prints the table and returns the exit code."""
     contenders = [(system, program) for system in arguments.system or [*ODGM, "etcd", *NATS]
                   for program in (arguments.programs if system in ODGM else [pathlib.Path()])]
-    results: dict[tuple[str, str], list[dict[str, float]]] = defaultdict(list)
+    results: dict[tuple[str, str], list[Result]] = defaultdict(list)
     has_failed = False
     for _ in range(arguments.rounds):
         for system, program in contenders:
             try:
-                for result, workload in zip(turn(system, str(program.resolve()), arguments), arguments.workload):
+                measured = turn(system, str(program.resolve()), machines, arguments)
+                for result, workload in zip(measured, arguments.workload):
                     results[workload, f"{system} {program.name}".strip()].append(result)
             except (OSError, subprocess.CalledProcessError) as error:
                 print(f"a turn of {system} failed: {error}", file=sys.stderr)
                 has_failed = True
     print(f"| workload | system | {' | '.join(COLUMNS)} | rounds |\n|{'---|' * (len(COLUMNS) + 3)}")
     for (workload, name), rounds in sorted(results.items(), key=lambda it: arguments.workload.index(it[0][0])):
-        cells = (format(statistics.median(it[column] for it in rounds), style) for column, style in COLUMNS.items())
-        print(f"| {workload} | {name} | {' | '.join(cells)} | {len(rounds)} |")
-    sys.exit(int(has_failed))
+        print(f"| {workload} | {name} | {' | '.join(cell(rounds, it) for it in COLUMNS)} | {len(rounds)} |")
+    return int(has_failed)
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    for interrupt in INTERRUPTS:
+        if signal.getsignal(interrupt) != signal.SIG_IGN:
+            signal.signal(interrupt, lambda number, _: sys.exit(128 + number))
+    with cleanup() as stack:
+        try:
+            machines = Machines(arguments, stack)
+            machines.print_delays()
+        except (OSError, subprocess.CalledProcessError) as error:
+            sys.exit(f"failed to set up the disks and the network: {error}")
+        sys.exit(compare(machines, arguments))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 //! Runs closed loops of acknowledged puts and reads against three nodes of odgm, etcd or NATS KV, and prints one
 //! line of JSON per workload. `../peers.py` starts the nodes and this program:
 //!
-//! `odgm-peers CLIENT PORT,PORT,PORT PID,PID,PID SECONDS WORKLOAD...`
+//! `odgm-peers CLIENT HOST:PORT,... PID,... SECONDS WORKLOAD...`
 //!
 //! A workload is `put:N`, `large:N` (puts of 64 KiB) or `get:N` for N concurrent callers, `trickle` for 100 gets per
 //! second, or `event` for the time from the start of a put until a watcher has its event.
@@ -43,6 +43,17 @@ enum Operation {
     Get,
     /// A get at a fixed interval.
     Trickle,
+}
+
+impl Operation {
+    /// Returns the size of the value that the operation writes, if any.
+    fn stored_bytes(self) -> Option<usize> {
+        match self {
+            Operation::Put(bytes) => Some(bytes),
+            Operation::Event => Some(VALUE_BYTES),
+            Operation::Get | Operation::Trickle => None,
+        }
+    }
 }
 
 /// Runs the callers for `time`, and returns their latencies in nanoseconds. Each caller uses the connections in
@@ -139,13 +150,24 @@ fn processor_time(pids: &str) -> anyhow::Result<f64> {
     Ok(ticks / 100.0)
 }
 
+/// Returns the mean number of bytes that some processes have written to storage; see proc_pid_io(5).
+fn mean_written_bytes(pids: &str) -> anyhow::Result<f64> {
+    let mut bytes = 0.0;
+    for pid in pids.split(',') {
+        let io = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+        let field = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+        bytes += field.context("the kernel does not count written bytes")?.parse::<f64>()?;
+    }
+    Ok(bytes / pids.split(',').count() as f64)
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [client, ports, pids, seconds, workloads @ ..] = arguments.as_slice() else {
-        bail!("usage: odgm-peers CLIENT PORT,PORT,PORT PID,PID,PID SECONDS WORKLOAD...");
+    let [client, endpoints, pids, seconds, workloads @ ..] = arguments.as_slice() else {
+        bail!("usage: odgm-peers CLIENT HOST:PORT,... PID,... SECONDS WORKLOAD...");
     };
-    let endpoints: Vec<String> = ports.split(',').map(|port| format!("127.0.0.1:{port}")).collect();
+    let endpoints: Vec<String> = endpoints.split(',').map(String::from).collect();
     let clients = Client::connect(client, &endpoints).await.context("failed to connect")?;
     fill(&clients).await.context("failed to create the objects")?;
     let filled = Instant::now();
@@ -162,19 +184,27 @@ async fn main() -> anyhow::Result<()> {
             tokio::time::sleep(SETTLING.saturating_sub(filled.elapsed())).await;
         }
         run(&clients, operation, callers, WARM_UP).await?;
+        let written = mean_written_bytes(pids)?;
         let (start, servers, own) = (Instant::now(), processor_time(pids)?, processor_time("self")?);
         let latencies = run(&clients, operation, callers, Duration::from_secs_f64(seconds.parse()?)).await?;
         let (servers, own) = (processor_time(pids)? - servers, processor_time("self")? - own);
         let (count, elapsed) = (latencies.len() as f64, start.elapsed().as_secs_f64());
+        let written = mean_written_bytes(pids)? - written;
+        let written_per_byte = operation.stored_bytes().map(|bytes| written / (count * bytes as f64));
         let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
         println!(
-            r#"{{"workload":"{workload}","rate":{},"p50_ms":{},"p99_ms":{},"server_us":{},"client_us":{},"cores":{}}}"#,
+            concat!(
+                r#"{{"workload":"{}","rate":{},"p50_ms":{},"p99_ms":{},"#,
+                r#""server_us":{},"client_us":{},"cores":{},"written_per_byte":{}}}"#,
+            ),
+            workload,
             count / elapsed,
             ms(0.5),
             ms(0.99),
             servers * 1e6 / count,
             own * 1e6 / count,
             servers / elapsed,
+            written_per_byte.map_or("null".into(), |ratio| ratio.to_string()),
         );
     }
     // The clients need no orderly shutdown, and the nodes are stopped next.
