@@ -296,6 +296,25 @@ def test_a_running_download_keeps_its_version(tidied: odgm.Grid, name: str, tmp_
     until(lambda: files.count("slow/*") == 96)
 
 
+def test_a_download_from_a_mirror_keeps_the_version_that_the_source_has_removed(
+    node: Node, tidy: Node, tidied: odgm.Grid, grid: odgm.Grid, name: str, tmp_path: Path
+) -> None:
+    source, target = (it.create_collection(name, partitions=1) for it in (grid, tidied))
+    node.set_site(tidy.endpoint)
+    source.put_file("map", old := make(tmp_path / "old", 1, 2, 3))
+    node.run("mirror", name, "--to", "site", "--once")
+
+    def replace(done: int, _: int) -> None:
+        if done == CHUNK and source.count(chunk_key("map", 3)):
+            source.put_file("map", make(tmp_path / "new", 4))
+            source.delete(chunk_key("map", 3))
+            node.run("mirror", name, "--to", "site", "--once")
+
+    target.get_file("map", copy := tmp_path / "copy", progress=replace)
+    assert not target.count(chunk_key("map", 3))
+    assert copy.read_bytes() == old.read_bytes()
+
+
 @pytest.mark.parametrize("options", [(), ("--objects", "map")])
 def test_a_mirror_never_exposes_a_partial_version(
     node: Node, tidy: Node, tidied: odgm.Grid, grid: odgm.Grid, name: str, tmp_path: Path, options: tuple[str, ...]

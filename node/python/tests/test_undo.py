@@ -148,16 +148,28 @@ def test_a_replaced_and_a_deleted_file_return_whole(node, things, name, tmp_path
         assert path.read_bytes() == versions[moment]
 
 
+def test_a_part_of_an_undo_does_not_displace_the_rest_from_a_full_history(node, grid, name):
+    things = grid.create_collection(name, partitions=1, events={"retain": {"bytes": "256KiB"}})
+    values = {f"{part}{number}": str(number) * 10_000 for part in "ab" for number in range(10)}
+    things.put_many(values)
+    things.put_many({f"other{number}": "x" * 10_000 for number in range(30)})
+    expected, before = state(things), now()
+    for object_id in values:
+        things.delete(object_id)
+    undo(node, f"{name}/a$*", before, "--yes")
+    undo(node, f"{name}/*", before, "--yes")
+    assert state(things) == expected
+
+
 def test_bad_requests_name_their_cause(node, grid, name):
     things = grid.create_collection(name, partitions=1, events={"retain": {"bytes": "64KiB"}})
-    things.put_many({"a": "x" * 20_000, "b": "x" * 20_000})
+    things.put_many({"a": "x" * 29_000, "b": "x" * 29_000})
     assert "in the future" in refusal(node, "get", f"{name}/a", "--at", "2100-01-01T00:00:00Z")["message"]
     assert "ends before" in refusal(node, "undo", f"{name}/*", "--to", "1m", "--until", "2m", "--yes")["message"]
     assert "an age such as" in node.run("list", name, "--at", "yesterday", code=2)
     before = now()
-    assert "half of events.retain.bytes" in warnings(node, "delete", f"{name}/*", "--yes")
-    assert "may displace" in warnings(node, "undo", f"{name}/*", "--to", before)
-    assert not warnings(node, "undo", f"{name}/a", "--to", before) + warnings(node, "history", name, "--since", before)
+    assert "too large for events.retain.bytes" in warnings(node, "delete", f"{name}/*", "--yes")
+    assert not warnings(node, "undo", f"{name}/*", "--to", before) + warnings(node, "history", name, "--since", before)
     assert "no longer be retained" in warnings(node, "history", name, "--since", "1h")
     grid.delete_collection(name)
     grid.create_collection(name, partitions=1)

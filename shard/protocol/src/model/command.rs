@@ -257,6 +257,9 @@ pub enum Upkeep {
     BeginEra(u64),
     /// From now on, the history also has what each change replaced. Requires that all nodes read `REPLACED_VALUES`.
     KeepPast(PastRule),
+    /// An undo reverts the changes from this revision on. The history may grow to three times its size and count to
+    /// keep them, so that the undo does not displace what it needs. Requires that all nodes read `REPLACED_VALUES`.
+    HoldPast(u64),
 }
 
 /// A command as submitted by a client.

@@ -70,13 +70,15 @@ impl FileUse {
         }
     }
 
-    /// The attachment of a download's query is the revision at which it has read the manifest.
-    pub(super) fn note_read(&self, key: &ObjectKey, attachment: Option<&[u8]>) {
-        let Some(chunk) = chunk_hash(key) else { return };
+    /// Returns the revision at which a download has read the manifest, which is the attachment of its query.
+    pub(super) fn note_read(&self, key: &ObjectKey, attachment: Option<&[u8]>) -> Option<u64> {
+        let chunk = chunk_hash(key)?;
+        let started_at = attachment.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
         let mut files = self.lock();
         files.has_files = true;
         if let Some(grace) = files.known.get_mut(&key.object) {
-            grace.note_read(chunk, attachment.and_then(|text| str::from_utf8(text).ok()?.parse().ok()));
+            grace.note_read(chunk, started_at);
         }
+        started_at
     }
 }

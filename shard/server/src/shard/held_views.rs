@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::past::Pinned;
 use odgm_storage::unpoisoned::Unpoisoned;
 use uuid::Uuid;
@@ -16,6 +17,8 @@ use crate::state::past::Past;
 pub(super) const MAX_VIEWS: usize = 16;
 /// Maximum number of periods per partition. A further one replaces the least recently used.
 const MAX_PERIODS: usize = 4;
+/// The same for the versions of files that are being downloaded.
+const MAX_DOWNLOADS: usize = 16;
 /// How long a view is held after a page that has a successor.
 const IDLE: Duration = Duration::from_secs(120);
 /// How long a view is held after its last page, in case that page is requested again.
@@ -27,7 +30,12 @@ pub(super) struct HeldViews {
     views: Mutex<Option<BTreeMap<[u8; 16], Held>>>,
     /// Each with its expiry time, in that order.
     periods: Mutex<Vec<(Duration, Arc<Period>)>>,
+    /// Likewise.
+    downloads: Mutex<Vec<(Duration, Download, Arc<ObjectView>)>>,
 }
+
+/// A file, and the revision at which its manifest was read.
+pub(super) type Download = (ObjectId, u64);
 
 /// The views of a read of the past. Holding them saves each page a scan of the history, which may also move on.
 #[derive(Debug)]
@@ -97,15 +105,36 @@ impl HeldViews {
         self.periods.lock().unpoisoned().retain(|(_, period)| period.pinned != pinned);
     }
 
+    /// Returns the view of a download and extends its time. The present one replaces it while the file is unchanged.
+    pub(super) fn download(
+        &self,
+        download: Download,
+        present: ObjectView,
+        is_unchanged: bool,
+        now: Duration,
+    ) -> Arc<ObjectView> {
+        let Some(_accepting) = &*self.views.lock().unpoisoned() else { return Arc::new(present) };
+        let mut downloads = self.downloads.lock().unpoisoned();
+        let held = downloads.extract_if(.., |(_, other, _)| *other == download).next();
+        let view = held.filter(|_| !is_unchanged).map_or_else(|| Arc::new(present), |(.., view)| view);
+        if downloads.len() == MAX_DOWNLOADS {
+            downloads.remove(0);
+        }
+        downloads.push((now + IDLE, download, view.clone()));
+        view
+    }
+
     /// Drops the expired views, and accepts new ones. Call it regularly until [`HeldViews::close`].
     pub(super) fn expire(&self, now: Duration) {
         self.views.lock().unpoisoned().get_or_insert_default().retain(|_, held| held.until > now);
         self.periods.lock().unpoisoned().retain(|(until, _)| *until > now);
+        self.downloads.lock().unpoisoned().retain(|(until, ..)| *until > now);
     }
 
     /// Drops all views, and accepts none until the next [`HeldViews::expire`].
     pub(super) fn close(&self) {
         *self.views.lock().unpoisoned() = None;
         self.periods.lock().unpoisoned().clear();
+        self.downloads.lock().unpoisoned().clear();
     }
 }

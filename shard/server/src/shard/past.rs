@@ -58,7 +58,7 @@ impl<R: Runtime> RequestHandler<R> {
             (Question::Undo(to, until), ReadKind::List(list)) => self
                 .period(view, (to, until), request.pinned, waited)
                 .and_then(|period| match request.pinned {
-                    None => self.first_undo_page(&period, to, &list),
+                    None => Ok(self.first_undo_page(&period, to)),
                     Some(_) => self.undo_page(&period, &list),
                 })
                 .map(|page| page.encode()),

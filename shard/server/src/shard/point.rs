@@ -30,22 +30,36 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
+    /// Reads a chunk for a download. The source of a mirror does not know of it, and may delete its version.
+    fn chunk(&self, view: &ObjectView, key: &ObjectKey, started_at: u64) -> crate::Result<Option<Record>> {
+        let found = view.get(key)?;
+        if !view.belongs_to_mirror(&key.object)? {
+            return Ok(found);
+        }
+        let present = self.state.view();
+        let is_unchanged = present.head(&key.object)?.is_some_and(|head| head.revision == started_at);
+        let held = self.views.download((key.object.clone(), started_at), present, is_unchanged, R::uptime());
+        if found.is_some() { Ok(found) } else { held.get(key) }
+    }
+
     /// Serves a single-key read from a view. May block on disk I/O.
     pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
-        self.files.note_read(&point.key, query.attachment.as_deref());
+        let download = self.files.note_read(&point.key, query.attachment.as_deref());
         let found = match &point.transfer {
             Some(transfer) => {
                 self.send_delta(view, &point.key, transfer, &query).map(|payload| reply_to(&query, payload))
             }
-            None => match view.get(&point.key) {
-                Ok(Some(record)) => Ok(self.record_reply(plane, &point.key, record, point.keys_only)),
-                Ok(None) if point.missing_empty => return drop(query),
-                Ok(None) => match view.head(&point.key.object) {
-                    Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+            None => {
+                match download.map_or_else(|| view.get(&point.key), |at| self.chunk(view, &point.key, at)) {
+                    Ok(Some(record)) => Ok(self.record_reply(plane, &point.key, record, point.keys_only)),
+                    Ok(None) if point.missing_empty => return drop(query),
+                    Ok(None) => match view.head(&point.key.object) {
+                        Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+                        Err(error) => Err(refusal::of(error)),
+                    },
                     Err(error) => Err(refusal::of(error)),
-                },
-                Err(error) => Err(refusal::of(error)),
-            },
+                }
+            }
         };
         match found {
             Ok(sample) => {

@@ -113,6 +113,10 @@ impl<R: Runtime> RequestHandler<R> {
             self.refuse(plane, query, refused);
             return Finished::default();
         }
+        if let Err(refused) = self.hold_past(&kind, deadline).await {
+            self.refuse(plane, query, refused);
+            return Finished::default();
+        }
         let Ok(mut permit) = R::timeout_at(deadline, self.budget.stream_permit()).await else {
             self.refuse(plane, query, refusal::busy("too many lists are being streamed"));
             return Finished::default();

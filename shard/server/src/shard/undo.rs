@@ -5,17 +5,17 @@ use std::sync::Arc;
 use odgm_shard_protocol::model::Moment;
 use odgm_shard_protocol::model::series::SampleExpiry;
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::past::{DeleteSize, UndoPage};
+use odgm_shard_protocol::protocol::past::{DeleteSize, PastRequest, Question, UndoPage};
 use odgm_shard_protocol::protocol::{Refusal, cursor};
 
 use super::handler::RequestHandler;
 use super::held_views::Period;
 use super::refusal;
-use super::request::ListRead;
+use super::request::{ListRead, ReadKind};
 use crate::ntp::unix_ms;
 use crate::runtime::Runtime;
 use crate::state::undo::Undo;
-use crate::state::{ObjectView, Selection};
+use crate::state::{Command, ObjectView, Operation, Selection};
 
 /// The numbers of keys and of bytes at which a page ends.
 const PAGE_KEYS: usize = 1000;
@@ -24,14 +24,30 @@ pub(super) const NOT_FINALIZED: &str =
     "replaced values are kept only once all nodes run version 0.4 and the upgrade is finalized";
 
 impl<R: Runtime> RequestHandler<R> {
-    pub(super) fn first_undo_page(
-        &self,
-        period: &Period,
-        to: Moment,
-        list: &ListRead,
-    ) -> Result<UndoPage, Refusal> {
+    /// Protects the earlier state before a client gets the values to write.
+    pub(super) async fn hold_past(&self, kind: &ReadKind, deadline: R::Instant) -> Result<(), Refusal> {
+        let ReadKind::Past(read) = kind else { return Ok(()) };
+        let time = match &**read {
+            (
+                PastRequest { question: Question::Undo(..), pinned: Some(pinned), .. },
+                ReadKind::List(list),
+            ) if !list.keys_only => pinned.time,
+            _ => return Ok(()),
+        };
+        let state = self.state.clone();
+        let Some(hold) = R::blocking(move || state.view().hold(time)).await.map_err(refusal::of)? else {
+            return Ok(());
+        };
+        let written = self.state.write(Command { rid: None, operation: Operation::Upkeep(hold) });
+        match R::timeout_at(deadline, written).await {
+            Ok(outcome) => outcome.map(drop).map_err(refusal::of),
+            Err(_) => Err(refusal::busy("the partition has not committed the start of the undo yet")),
+        }
+    }
+
+    pub(super) fn first_undo_page(&self, period: &Period, to: Moment) -> UndoPage {
         let clock = self.state.log_time();
-        let of_clock = match to {
+        let warning = match to {
             Moment::Age(_) if clock.steps.last().is_some_and(|step| step.to > period.pinned.time) => Some(
                 "the clock of the node was set forward during this period. If the node was off during the skipped time, \
                  the period begins earlier than its age says",
@@ -41,13 +57,7 @@ impl<R: Runtime> RequestHandler<R> {
             ),
             _ => None,
         };
-        let fits = self.with_undo(period, list, |undo| undo.fits_history()).map_err(refusal::of)?;
-        let of_size = (!fits).then_some(
-            "the writes of this undo may displace the earlier values from the history, so that it cannot be completed \
-             after an interruption. First raise events.retain, or save the values with `odgm export --at`",
-        );
-        let warnings = of_clock.into_iter().chain(of_size).map(str::to_owned).collect();
-        Ok(UndoPage { warnings, ..self.empty_undo_page(period) })
+        UndoPage { warnings: Vec::from_iter(warning.map(str::to_owned)), ..self.empty_undo_page(period) }
     }
 
     pub(super) fn undo_page(&self, period: &Arc<Period>, list: &ListRead) -> Result<UndoPage, Refusal> {

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::{Fence, PastRule};
-use odgm_storage::data::{DataView, Keyspace};
+use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 use serde::{Deserialize, Serialize};
 
 use super::coordination::Coordination;
@@ -19,9 +19,6 @@ const LIMITED: u8 = 4;
 const GATED: u8 = 5;
 /// The first byte of the counters of a partition that is [`Upgraded`].
 const UPGRADED: u8 = 6;
-/// The first byte of the counters of a partition that has a [`KeptPast`]. That and the reach of the open block precede
-/// a row of one of the other formats.
-const WITH_PAST: u8 = 7;
 
 /// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
 pub type Position = odgm_storage::log::LogPosition;
@@ -146,6 +143,8 @@ pub(super) struct KeptPast {
     pub(super) since: u64,
     /// The oldest revision to which a retained change refers.
     pub(super) needed: Option<u64>,
+    /// The oldest revision that an undo reverts. See [`Upkeep::HoldPast`](crate::state::Upkeep::HoldPast).
+    pub(super) held: Option<u64>,
 }
 
 /// The bounds of the history, stored in the counters.
@@ -164,7 +163,8 @@ pub(crate) struct Bounds {
     /// No change that was dropped has a later commit time. Stored and valid only in an [`Upgraded`] partition.
     #[serde(skip)]
     pub(super) dropped_until: u64,
-    /// `None` before the first [`Upkeep::KeepPast`](crate::state::Upkeep::KeepPast).
+    /// `None` before the first [`Upkeep::KeepPast`](crate::state::Upkeep::KeepPast). Stored in a separate row, because
+    /// version 0.3 imports the snapshots of later versions.
     #[serde(skip)]
     pub(super) past: Option<KeptPast>,
 }
@@ -180,7 +180,7 @@ impl Bounds {
             open: None,
             published: counters.revision,
             dropped_until,
-            past: counters.history.past.map(|past| KeptPast { needed: None, ..past }),
+            past: counters.history.past.map(|past| KeptPast { needed: None, held: None, ..past }),
         }
     }
 
@@ -204,17 +204,31 @@ impl Default for Bounds {
 }
 
 pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
+    let mut counters = read_without_past(view)?;
+    if let Some(row) = view.get(Keyspace::Meta, layout::PAST)? {
+        let (past, reach) = decode_record("past", &row)?;
+        counters.history.past = Some(past);
+        counters.history.open = counters.history.open.map(|open| Block { reach, ..open });
+    }
+    Ok(counters)
+}
+
+/// Like [`read_counters`], but reads only one row.
+pub(super) fn read_without_past(view: &dyn DataView) -> Result<Counters> {
     let row = view.get(Keyspace::Meta, layout::COUNTERS)?;
     row.map_or_else(|| Ok(Counters::default()), |row| decode_counters(&row))
 }
 
-pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
-    let row = encode_without_past(counters);
-    let Bounds { past: Some(past), open, .. } = counters.history else { return row };
-    codec::encode_versioned_before(WITH_PAST, &(past, open.and_then(|open| open.reach)), &row).into()
+/// Adds the rows that change the counters from `before` to `after`.
+pub(super) fn write_counters(batch: &mut WriteBatch, before: &Counters, after: &Counters) {
+    batch.put(Keyspace::Meta, layout::COUNTERS, encode_counters(after));
+    let past = |Bounds { past, open, .. }| Some((past?, open.and_then(|open| open.reach)));
+    if let Some(changed) = past(after.history).filter(|it| Some(*it) != past(before.history)) {
+        batch.put(Keyspace::Meta, layout::PAST, layout::encode_record(&changed));
+    }
 }
 
-fn encode_without_past(counters: &Counters) -> Bytes {
+pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
     let combines_rows = counters.format == RowFormat::Combined;
     if let Some(upgraded) = counters.upgraded {
         let Counters { limits, gate, history, .. } = counters;
@@ -239,16 +253,6 @@ fn encode_without_past(counters: &Counters) -> Bytes {
 }
 
 pub fn decode_counters(row: &[u8]) -> Result<Counters> {
-    let Some(((past, reach), used)) = row.strip_prefix(&[WITH_PAST]).and_then(codec::decode_prefix) else {
-        return decode_without_past(row);
-    };
-    let mut counters = decode_without_past(&row[1 + used..])?;
-    counters.history.past = Some(past);
-    counters.history.open = counters.history.open.map(|open| Block { reach, ..open });
-    Ok(counters)
-}
-
-fn decode_without_past(row: &[u8]) -> Result<Counters> {
     let format = |combines_rows| if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
     if let Some((counters, combines_rows, limits, gate, upgraded, dropped_until)) =
         codec::decode_versioned(UPGRADED, row)

@@ -41,6 +41,10 @@ const BLOCK_AGE_MS: u64 = 1_000;
 /// A block is limited to `1 / BLOCKS` of the retention limits.
 const BLOCKS: u64 = 16;
 
+/// How far the history may exceed its size and count for an undo, whose writes are at most 1.25 times as large as the
+/// changes that they revert. Changing it requires a new format.
+const HELD_FACTOR: u64 = 3;
+
 const BLOCK_PREFIX: &[u8] = b"block/";
 
 /// Writes the history.
@@ -175,11 +179,14 @@ impl History {
             None => counters.log_time.saturating_sub(ntp64_ms(retain.age_ms)),
         };
         let bounds = &mut counters.history;
-        let mut start = bounds.start.max(end.saturating_sub(retain.count));
+        let held = self.held_start(bounds, end, retain);
+        let mut start = bounds.start.max(end.saturating_sub(retain.count).min(held));
         while let Some(oldest) = self.blocks.front().copied() {
             let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
             // The newest change is kept regardless of its size.
-            let is_heavy = bytes > retain.bytes && (self.blocks.len() > 1 || bounds.open.is_some());
+            let is_heavy = bytes > retain.bytes
+                && oldest.end <= held
+                && (self.blocks.len() > 1 || bounds.open.is_some());
             if oldest.end > start && oldest.last_time >= cutoff && !is_heavy {
                 break;
             }
@@ -199,6 +206,19 @@ impl History {
         }
         bounds.start = start;
         self.references.release(bounds, retain);
+    }
+
+    /// Returns the revision from which only their age drops changes. Ends a hold that has reached its limit.
+    fn held_start(&self, bounds: &mut Bounds, end: u64, retain: &Retain) -> u64 {
+        let Some(past) = &mut bounds.past else { return u64::MAX };
+        let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
+        let fits = bytes / HELD_FACTOR <= retain.bytes && (end - bounds.start) / HELD_FACTOR <= retain.count;
+        past.held = past.held.filter(|held| fits && past.rule.copies && *held >= bounds.start);
+        past.held.map_or(u64::MAX, |held| {
+            // Cutting a block would make all its states unreadable.
+            let block = self.blocks.get(self.blocks.partition_point(|block| block.end <= held));
+            block.or(bounds.open.as_ref()).map_or(held, |block| block.first.min(held))
+        })
     }
 
     fn pop(&mut self, batch: &mut WriteBatch) {
@@ -255,12 +275,6 @@ pub(crate) fn bounds(
         published,
         sweep_unix_ms,
     })
-}
-
-/// Returns the size of the changes after a revision, to within a block.
-pub(super) fn bytes_after(view: &dyn DataView, counters: &Counters, revision: u64) -> Result<u64> {
-    let all = blocks(view).chain(counters.history.open.map(Ok));
-    all.map(|block| block.map(|block| if block.end > revision + 1 { block.bytes } else { 0 })).sum()
 }
 
 fn block_key(first: u64) -> Bytes {

@@ -56,6 +56,8 @@ const ENTRY: u8 = 2;
 
 /// `Meta`: the counters.
 pub const COUNTERS: &[u8] = b"counters";
+/// `Meta`: what the history knows of replaced values.
+pub(super) const PAST: &[u8] = b"past";
 /// `Meta`: the usage of the partition.
 pub(crate) const USAGE: &[u8] = b"usage";
 /// `Meta`: the settings.

@@ -15,12 +15,12 @@ use super::usage::key_bytes;
 use super::view::ObjectView;
 use crate::Result;
 use crate::ntp::unix_ms;
-use crate::state::{Change, ChangeKind, Selection};
+use crate::state::{Change, ChangeKind, Selection, Upkeep};
 
 /// Number of changed rows that one scan of the history collects: about 12 MiB.
 pub const WINDOW_ROWS: usize = 1 << 16;
 /// Upper estimate of what the record of a change adds to the usage of its key.
-pub(super) const RECORD_BYTES: u64 = 64;
+const RECORD_BYTES: u64 = 64;
 
 /// The state after all commands that were committed before a time.
 #[derive(Clone)]
@@ -38,15 +38,7 @@ impl Past {
     /// See [`ObjectView::get`].
     pub fn new(present: Arc<ObjectView>, time: u64, steps: &[ClockStep], window_rows: usize) -> Result<Self> {
         let (view, last) = (present.healthy()?, present.revision());
-        let (mut first, mut end) = (read_counters(view)?.history.start, last + 1);
-        while first < end {
-            let middle = first.midpoint(end);
-            if change_row::read_one(view, middle)?.change.time < time {
-                first = middle + 1;
-            } else {
-                end = middle;
-            }
-        }
+        let mut first = present.first_revision_from(time)?;
         for row in change_row::read(view, first, last, Direction::Forward) {
             if !row?.before.is_some_and(|before| before.continues_command) {
                 break;
@@ -84,6 +76,32 @@ impl ObjectView {
         Ok(self.dropped_until()?.max((since > 0).then_some(since)).map_or(0, |time| time.saturating_add(1)))
     }
 
+    /// Returns the oldest retained revision that was committed at or after a time.
+    fn first_revision_from(&self, time: u64) -> Result<u64> {
+        let view = self.healthy()?;
+        let (mut first, mut end) = (read_counters(view)?.history.start, self.revision() + 1);
+        while first < end {
+            let middle = first.midpoint(end);
+            if change_row::read_one(view, middle)?.change.time < time {
+                first = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+        Ok(first)
+    }
+
+    /// Returns the command that keeps the state of a time during an undo, unless it would have no effect.
+    ///
+    /// # Errors
+    /// See [`ObjectView::get`].
+    pub fn hold(&self, time: u64) -> Result<Option<Upkeep>> {
+        let Some(past) = read_counters(self.healthy()?)?.history.past else { return Ok(None) };
+        let first = self.first_revision_from(time)?;
+        let is_needed = past.rule.copies && past.held != Some(first) && first <= self.revision();
+        Ok((is_needed && time >= self.earliest()?).then_some(Upkeep::HoldPast(first)))
+    }
+
     /// Returns the rule that was applied last.
     pub(crate) fn past_rule(&self) -> Result<Option<PastRule>> {
         Ok(read_counters(self.healthy()?)?.history.past.map(|past| past.rule))
@@ -114,7 +132,7 @@ impl ObjectView {
         Ok(rows.filter_map(move |row| row.and_then(earlier).transpose()))
     }
 
-    /// Estimates whether the history has space for a delete of the selected keys, and for the puts that undo it.
+    /// Estimates whether the history has space for a delete of the selected keys. An eighth is left to other writes.
     pub(crate) fn delete_size(&self, selection: &Selection) -> Result<DeleteSize> {
         let retain = self.settings()?.history.unwrap_or_default();
         let mut size = DeleteSize::default();
@@ -122,9 +140,8 @@ impl ObjectView {
             let (key, record) = row?;
             size.bytes += RECORD_BYTES + key_bytes(&key, record.value.size() as u64);
             let limits = [("bytes", size.bytes, retain.bytes), ("count", keys, retain.count)];
-            if let Some((name, ..)) = limits.into_iter().find(|(_, used, limit)| *used > limit / 2) {
-                size.obstacle =
-                    Some(format!("it is too large: it takes more than half of events.retain.{name}"));
+            if let Some((name, ..)) = limits.into_iter().find(|(_, used, limit)| *used > limit - limit / 8) {
+                size.obstacle = Some(format!("it is too large for events.retain.{name}"));
                 break;
             }
         }

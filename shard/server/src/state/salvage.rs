@@ -9,7 +9,7 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Keyspace};
 use odgm_storage::salvage::{BulkWriter, Hole};
 
-use super::counters::{Bounds, Counters, encode_counters, read_counters};
+use super::counters::{Bounds, Counters, read_counters, write_counters};
 use super::deletion::{self, Deletion};
 use super::index::{Progress, read_settings};
 use super::layout::{self, Head, Row, Stored};
@@ -45,6 +45,7 @@ pub(crate) fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Resu
             let is_kept = match keyspace {
                 Keyspace::Index if key == expiry::STEPS_ROW => true,
                 Keyspace::Index => KEPT.contains(&key[0]) || (keeps_outcomes && OUTCOMES.contains(&key[0])),
+                Keyspace::Meta if key == layout::PAST => counters.upgraded.is_some(),
                 Keyspace::Meta => !key.starts_with(b"block/") && !key.starts_with(b"deletion/"),
                 _ => false,
             };
@@ -60,13 +61,14 @@ pub(crate) fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Resu
     counters.applied = counters.applied.filter(|_| !lacks_counters);
     counters.log_time = counters.log_time.max(counters.commit_time);
     counters.history = Bounds::empty_after(&counters);
+    counters.history.past.take_if(|_| counters.upgraded.is_none());
     counters.limits.iter_mut().for_each(|limits| limits.deletions = 0);
     let mut settings = read_settings(view)?;
     settings.indexes.retain(|index| !matches!(index.progress, Progress::Dropping(_)));
     settings.indexes.iter_mut().for_each(|index| index.progress = Progress::Building(None));
     settings.numbers = if counters.upgraded.is_some() { Numbers::Exact } else { Numbers::Approximate };
     writer.add(|batch| {
-        batch.put(Keyspace::Meta, layout::COUNTERS, encode_counters(&counters));
+        write_counters(batch, &Counters::default(), &counters);
         batch.put(Keyspace::Meta, layout::SETTINGS, settings.encode());
         usage::write(batch, counters.revision, counters.usage);
     })?;

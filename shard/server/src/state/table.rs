@@ -111,7 +111,7 @@ pub(crate) fn load_counters(storage: &dyn ApplicationDataStorage) -> Result<Coun
 
 /// Adds the counters to the batch that changes them from `before` to `after`.
 pub(crate) fn store_counters(batch: &mut WriteBatch, before: &Counters, after: &Counters) {
-    batch.put(Keyspace::Meta, layout::COUNTERS, counters::encode_counters(after));
+    counters::write_counters(batch, before, after);
     if after.revision != before.revision {
         usage::write(batch, after.revision, after.usage);
     }

@@ -11,21 +11,16 @@ use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::past::{Action, Base64, UndoStep};
 
-use super::counters::read_counters;
 use super::expiry::Horizon;
-use super::history;
 use super::layout::{self, Head, Row};
-use super::past::{Past, RECORD_BYTES};
+use super::past::Past;
 use super::past_rows::{END, Earlier, object_of, own_key, successor};
-use super::usage::key_bytes;
 use super::view::ObjectView;
 use crate::state::{ClaimEntry, Record, Selection, claim_key};
 use crate::{Error, Result};
 
 /// Deadlines that are closer count as equal, because a put can only approximate one.
 const SAME_DEADLINE_MS: u64 = 5_000;
-/// Number of keys up to which the size of a plan is computed in advance.
-const MEASURED_KEYS: u64 = 10_000;
 
 /// The inputs of a plan.
 pub struct Undo<'a> {
@@ -105,31 +100,6 @@ impl Undo<'_> {
             }
         }
         Ok(None)
-    }
-
-    /// Estimates whether the history still has the start of the period after the writes.
-    pub(crate) fn fits_history(&self) -> Result<bool> {
-        let (view, retain) = (self.present.healthy()?, self.present.settings()?.history.unwrap_or_default());
-        let mut bytes = history::bytes_after(view, &read_counters(view)?, self.start.revision)?;
-        let mut count = self.present.revision() - self.start.revision;
-        // The writes are about as large as the changes that they revert, at most.
-        if bytes <= retain.bytes / 2 && count <= retain.count / 2 {
-            return Ok(true);
-        }
-        let mut keys = 0;
-        let stopped = self.plan(None, |step| {
-            if let Some(step) = step.filter(|step| step.action.writes()) {
-                let replaced = self.present.get(&step.key()).ok().flatten().map_or(0, |it| it.value.size());
-                bytes += RECORD_BYTES + key_bytes(&step.key(), (step.value_bytes() + replaced) as u64);
-                count += 1;
-            }
-            keys += 1;
-            bytes <= retain.bytes && count <= retain.count && keys < MEASURED_KEYS
-        });
-        match stopped {
-            Err(Error::Busy(_)) => Ok(false),
-            stopped => Ok(stopped?.is_none()),
-        }
     }
 
     /// Returns the bounds of the selected rows.

@@ -7,7 +7,7 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::index::IndexValue;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction};
 
-use super::counters::{Counters, read_counters};
+use super::counters::{Counters, read_counters, read_without_past};
 use super::history::{self, HistoryBounds};
 use super::index::{self, Found, IndexQuery, Progress, read_settings};
 use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
@@ -55,7 +55,7 @@ pub struct ObjectView {
 impl ObjectView {
     /// Wraps a view of the data layer, such as that of a checkpoint.
     pub fn new(view: Box<dyn DataView>) -> Self {
-        let counters = read_counters(view.as_ref());
+        let counters = read_without_past(view.as_ref());
         let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
         let gate = counters.as_ref().map(|counters| counters.gate).unwrap_or_default();
         let revision = counters.map(|counters| counters.revision);

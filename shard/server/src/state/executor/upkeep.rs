@@ -40,6 +40,12 @@ impl Executor<'_, '_> {
             }
             Upkeep::BeginEra(era) => crate::state::era::begin(self.overlay, era, self.counters.commit_time)?,
             Upkeep::KeepPast(rule) => self.keep_past(rule),
+            Upkeep::HoldPast(revision) => {
+                let history = &mut self.counters.history;
+                if let Some(past) = history.past.as_mut().filter(|_| revision >= history.start) {
+                    past.held = Some(revision);
+                }
+            }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
                 if !self.settings.is_settled() {
@@ -110,6 +116,7 @@ impl Executor<'_, '_> {
             rule: PastRule { lineage: 0, ..rule },
             since,
             needed: None,
+            held: None,
         });
         if std::mem::replace(&mut past.rule, rule).lineage != rule.lineage {
             history.forget_past_until(since.max(self.counters.log_time));

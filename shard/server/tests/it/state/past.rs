@@ -117,3 +117,31 @@ fn a_step_of_the_clock_does_not_age_the_history() {
     fixture.pass(2);
     assert_eq!(size_at(&fixture, "a", NOW + SECOND), None);
 }
+
+#[test]
+fn the_counters_keep_the_format_that_version_0_3_imports() {
+    let (_, store) = fixture([keep(KEEP), put("a", "1"), put("a", "2")]);
+    assert_eq!(store.view().get(Keyspace::Meta, b"counters").unwrap().unwrap()[0], 6);
+}
+
+#[test]
+fn a_held_state_lasts_for_three_times_the_limits_unless_the_disk_is_full() {
+    let limits = [Retain { bytes: 104_000, ..Retain::default() }, Retain { count: 100, ..Retain::default() }];
+    for (limit, copies) in limits.into_iter().flat_map(|limit| [(limit, true), (limit, false)]) {
+        let (mut fixture, store) = fixture([keep(KEEP), retain(limit), put("a", "old")]);
+        fixture.pass(2);
+        fixture.run(delete("a"));
+        let hold = fixture.table.view().hold(NOW + SECOND).unwrap().unwrap();
+        fixture.run(Operation::Upkeep(hold));
+        assert_eq!(fixture.table.view().hold(NOW + SECOND).unwrap(), None);
+        fixture.run(keep(PastRule { copies, ..KEEP }));
+        for number in 0..500 {
+            fixture.run(put(&format!("k{number}"), &"x".repeat(1000)));
+            if number == 280 {
+                assert_eq!(size_at(&fixture, "a", NOW + SECOND), copies.then_some(3));
+            }
+        }
+        assert_eq!(size_at(&fixture, "a", NOW + SECOND), None);
+        assert!(history_bytes(&*store) < 110_000);
+    }
+}
