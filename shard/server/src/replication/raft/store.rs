@@ -1,6 +1,7 @@
 //! The three storage layers of a replica, as openraft uses them, and their disk space.
 
 pub(crate) mod admission;
+mod builder;
 pub(crate) mod checkpoint_space;
 pub(crate) mod compaction;
 pub(super) mod download;

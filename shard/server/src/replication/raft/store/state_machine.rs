@@ -1,25 +1,23 @@
 //! The state machine of a group, driven by openraft. Each run of entries becomes one data layer batch.
 //!
 //! Calls that may block on disk I/O run off the runtime's threads. openraft serializes the calls, so entries
-//! are applied in order and a snapshot is taken between two entries.
+//! are applied in order.
 
 use std::collections::VecDeque;
 use std::io;
-use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, Once, RwLock};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
-use odgm_storage::snapshot::SnapshotMeta as StoredMeta;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft_rt::Instant;
-use uuid::Uuid;
 
+use super::builder::{self, Builder};
 use super::growth::Growth;
-use super::snapshot::{Frozen, SnapshotHandle, SnapshotSet};
+use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::unapplied::Unapplied;
 use crate::planted::{Bug, planted};
 use crate::replication::ChangeSink;
@@ -32,7 +30,7 @@ use crate::replication::raft::types::{
 };
 use crate::replication::raft::wire::encode::{decode_batch, decode_membership, encode_membership};
 use crate::replication::timeline::Timeline;
-use crate::runtime::{Runtime, unix_ms};
+use crate::runtime::Runtime;
 use crate::state::counters::{encode_counters, read_counters};
 use crate::state::view::ViewSource;
 use crate::state::{Applied, Input, ObjectTable, ObjectView, Position, layout};
@@ -59,6 +57,8 @@ pub(crate) struct ReplicaState {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) timeline: Arc<Timeline>,
     pub(crate) unapplied: Unapplied,
+    /// Held while a checkpoint is taken, so that its data is not replaced.
+    pub(super) checkpointing: Arc<tokio::sync::Mutex<()>>,
     write_behind: Once,
 }
 
@@ -81,6 +81,7 @@ impl ReplicaState {
             quarantine,
             timeline,
             unapplied,
+            checkpointing: Arc::default(),
             write_behind: Once::new(),
         })
     }
@@ -128,7 +129,7 @@ impl ReplicaState {
         Ok(applied)
     }
 
-    fn applied_state(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
+    pub(super) fn applied_state(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let table = self.table();
         let membership = match table.membership() {
             Some(bytes) => decode_membership(&bytes).map_err(io_error)?,
@@ -258,28 +259,17 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
         self.apply_chunk(&mut chunk).await
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder<R>> {
-        match self.freeze().await {
-            Ok(builder) => Some(builder),
-            Err(error) => {
-                // The group keeps its older snapshot, and the log grows until a new one succeeds.
-                tracing::error!(%error, "failed to take snapshot");
-                None
-            }
-        }
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R>> {
+        let builder = self.get_snapshot_builder().await;
+        Some(if force { builder } else { builder.optional() })
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<R> {
-        let frozen = self.freeze().await;
-        frozen.unwrap_or_else(|error| Builder {
-            frozen: Err(error),
-            state: self.state.clone(),
-            started: self.started,
-            runtime: PhantomData,
-        })
+        Builder::new(self.state.clone(), self.started).await
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, handle: SnapshotHandle) -> io::Result<()> {
+        let _no_checkpoint = self.state.checkpointing.lock().await;
         let (state, expected, now) = (self.state.clone(), meta.last_log_id, self.started.elapsed());
         let installed = R::blocking(move || {
             handle.install(&state.snapshots.data()).map_err(io_error)?;
@@ -305,9 +295,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some(stored) = self.state.snapshots.current() else { return Ok(None) };
-        let meta = meta(&stored)?;
-        let snapshot = SnapshotHandle::new(self.state.snapshots.clone(), stored);
-        Ok(Some(Snapshot { meta, snapshot }))
+        builder::described(SnapshotHandle::new(self.state.snapshots.clone(), stored)).map(Some)
     }
 }
 
@@ -320,12 +308,6 @@ fn forget_requests(data: &dyn ApplicationDataStorage) -> crate::Result<()> {
     Ok(data.write(batch, Durability::Now)?)
 }
 
-/// Converts stored snapshot metadata to openraft's representation.
-fn meta(stored: &StoredMeta) -> io::Result<SnapshotMeta> {
-    let last_membership = decode_membership(&stored.membership).map_err(io_error)?;
-    Ok(SnapshotMeta { last_log_id: stored.position.map(log_id), last_membership })
-}
-
 impl<R: Runtime> StateMachine<R> {
     /// Takes a snapshot of all applied entries, so that the log can be purged up to that position.
     ///
@@ -335,60 +317,11 @@ impl<R: Runtime> StateMachine<R> {
         let failed = |error: io::Error| {
             crate::Error::Internal(format!("failed to persist the applied state: {error}"))
         };
-        self.freeze().await.map_err(failed)?.build_snapshot().await.map_err(failed)?;
+        self.get_snapshot_builder().await.build_snapshot().await.map_err(failed)?;
         let stored = self.state.snapshots.restorable().get();
         if stored.map(|at| at.index) < self.state.applied().map(|at| at.index) {
             return Err(crate::Error::Internal("failed to persist the applied state".to_owned()));
         }
         Ok(())
-    }
-
-    async fn freeze(&mut self) -> Result<Builder<R>, io::Error> {
-        let (last_log_id, membership) = self.state.applied_state()?;
-        let stored = StoredMeta {
-            id: random_id::<R>(),
-            position: last_log_id.as_ref().map(position),
-            membership: encode_membership(&membership),
-        };
-        let snapshots = self.state.snapshots.clone();
-        let frozen = R::blocking(move || snapshots.freeze(stored)).await.map_err(io_error)?;
-        self.state.growth.reset();
-        let state = self.state.clone();
-        Ok(Builder { frozen: Ok(frozen), state, started: self.started, runtime: PhantomData })
-    }
-}
-
-/// Generates a snapshot id from the runtime's random source, so that a simulation derives it from its seed.
-fn random_id<R: Runtime>() -> Uuid {
-    let bits = u128::from(R::random()) << 64 | u128::from(R::random());
-    uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid()
-}
-
-/// Completes a snapshot while further entries are applied.
-pub(crate) struct Builder<R: Runtime> {
-    frozen: io::Result<Frozen>,
-    state: Arc<ReplicaState>,
-    started: R::Instant,
-    runtime: PhantomData<fn() -> R>,
-}
-
-impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
-    type SnapshotData = SnapshotHandle;
-
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let taken = Err(io::Error::other("snapshot builder was already used"));
-        let frozen = std::mem::replace(&mut self.frozen, taken)?;
-        let (now, created) = (self.started.elapsed(), unix_ms(R::wall_clock()));
-        let finished = R::blocking(move || frozen.finish(now, created)).await;
-        let handle = match (finished, self.state.snapshots.current()) {
-            (Ok(handle), _) => handle,
-            // A full disk need not stop the group as long as an older snapshot exists.
-            (Err(error), Some(older)) => {
-                tracing::error!(%error, "failed to write snapshot");
-                SnapshotHandle::new(self.state.snapshots.clone(), older)
-            }
-            (Err(error), None) => return Err(io_error(error)),
-        };
-        Ok(Snapshot { meta: meta(&handle.meta)?, snapshot: handle })
     }
 }

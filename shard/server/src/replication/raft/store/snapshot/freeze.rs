@@ -7,24 +7,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_storage::Result;
-use odgm_storage::data::DataView;
+use odgm_storage::data::{DataView, Keyspace, SnapshotCapableStorage};
 use odgm_storage::snapshot::{SnapshotMeta, checkpoints};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::{HeldSnapshot, ReplicaData, SnapshotHandle, SnapshotSet};
+use crate::state::counters::read_counters;
+use crate::state::layout;
 
 /// A checkpoint is not replaced to free fewer bytes than this.
 const MIN_RENEWED_BYTES: u64 = 4 << 20;
 
 impl SnapshotSet {
-    /// Freezes the current data. There must be no concurrent writes. For in-memory data this only takes a
-    /// view, and [`Frozen::finish`] does the work.
-    pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
+    /// Returns whether writes may continue during [`SnapshotSet::freeze`].
+    pub(crate) fn freezes_concurrently(&self) -> bool {
+        matches!(self.data, ReplicaData::Checkpointed(_))
+    }
+
+    /// Freezes the current data. A checkpoint gets the position of the entries that were applied since `meta`. For
+    /// in-memory data this only takes a view, and [`Frozen::finish`] does the work.
+    pub(crate) fn freeze(self: &Arc<Self>, mut meta: SnapshotMeta) -> crate::Result<Frozen> {
         match &self.data {
             ReplicaData::Checkpointed(data) => {
                 let target = checkpoints::path(&self.dir, meta.id);
                 let before = data.size_bytes();
                 data.checkpoint(&target)?;
+                if let Err(error) = advance(&mut meta, &**data, &target) {
+                    checkpoints::remove(&target)?;
+                    return Err(error);
+                }
                 let unshared = directory_bytes(&target, is_unshared);
                 let mut state = self.state.lock().unpoisoned();
                 (state.checkpoint_bytes, state.unshared_bytes) = (Some(before), unshared);
@@ -79,6 +90,21 @@ impl SnapshotSet {
         let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
         path.map_or(0, |path| directory_bytes(&path, |_| true))
     }
+}
+
+fn advance(
+    meta: &mut SnapshotMeta,
+    data: &dyn SnapshotCapableStorage,
+    checkpoint: &Path,
+) -> crate::Result<()> {
+    if read_counters(&*data.view())?.applied > meta.position {
+        let view = data.open_checkpoint(checkpoint)?;
+        meta.position = read_counters(&*view)?.applied;
+        if let Some(membership) = view.get(Keyspace::Meta, layout::MEMBERSHIP)? {
+            meta.membership = membership;
+        }
+    }
+    Ok(())
 }
 
 enum FrozenData {
