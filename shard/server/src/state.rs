@@ -27,6 +27,7 @@ pub(crate) mod overlay;
 #[doc(hidden)]
 pub mod past;
 mod past_rows;
+mod payloads;
 mod plan;
 pub(crate) mod recent;
 mod references;
@@ -53,5 +54,6 @@ pub(crate) use odgm_shard_protocol::model::{Origin, claim_key, handoff, outcome}
 
 pub use expiry::{ClockStep, Horizon};
 pub use history::HistoryBounds;
+pub use payloads::payloads;
 pub use table::{Applied, Input, ObjectTable, Position};
 pub use view::{Head, ObjectView, ViewSource};

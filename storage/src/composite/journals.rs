@@ -4,6 +4,7 @@
 use super::replica_files::{self, JOURNALED, RENUMBERED};
 use super::{CompositeStorage, DataBackend, LogBackend, ShardStorage};
 use crate::data::Durability;
+use crate::data::fjall::Payloads;
 use crate::log::{GroupId, LogSpace, SYSTEM, boot, wait_durable};
 use crate::{Error, Result};
 
@@ -12,8 +13,8 @@ const BOOT: &str = "boot";
 
 impl CompositeStorage {
     /// Lets the layers write what versions before 0.4 cannot read.
-    pub fn exclude_earlier_versions(&self) {
-        self.engine.iter().for_each(|engine| engine.exclude_earlier_versions());
+    pub fn exclude_earlier_versions(&self, payloads: Payloads) {
+        self.engine.iter().for_each(|engine| engine.exclude_earlier_versions(payloads));
     }
 
     /// Journals the data of a replica in the log of its group, now and after every later open. The group must not use

@@ -5,6 +5,7 @@
 //! - Fjall only reads and merges tables. A batch goes to a journal and a `buffer`, which `write_behind` turns into
 //!   tables. Fjall's memtables hold only what it has replayed from a `legacy` journal.
 //! - All reads use the buffer, on top of a database snapshot.
+//! - Large payloads are in files of their own (`values`), which only a flush creates and releases.
 //! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`shared_space`).
 //! - Journals and versions are verified before fjall opens them, because fjall silently drops everything
 //!   after a corruption.
@@ -33,6 +34,7 @@ pub(crate) mod salvage;
 mod shared_space;
 mod store;
 mod tiers;
+mod values;
 mod view;
 pub(crate) mod workarounds;
 mod write_behind;
@@ -41,6 +43,7 @@ mod write_buffers;
 pub use engine::FjallEngine;
 pub(crate) use examine::{Examined, corrupt_pointers, examine};
 pub use store::FjallData;
+pub use values::{MAX_REFERENCES, Payloads};
 
 use std::path::Path;
 

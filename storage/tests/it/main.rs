@@ -17,6 +17,7 @@ mod data_full;
 mod data_kill;
 mod data_large;
 mod data_model;
+mod data_values;
 mod data_workers;
 mod data_write_behind;
 mod doctor;

@@ -77,7 +77,7 @@ impl Stores {
     /// the replicas may now be journaled in the log, and could not before.
     pub(crate) fn allow_formats(&self, formats: u32) -> bool {
         if formats >= ONE_JOURNAL {
-            self.storage.exclude_earlier_versions();
+            self.storage.exclude_earlier_versions(odgm_shard_server::state::payloads);
         }
         formats >= ONE_JOURNAL && !self.has_one_journal.swap(true, Ordering::Relaxed)
     }

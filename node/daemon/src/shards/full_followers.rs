@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::{Role, ShardState};
+use odgm_storage::data::fjall::MAX_REFERENCES;
 use odgm_storage::data::{DataView, Direction, Keyspace};
 use odgm_transport::uptime;
 
@@ -76,11 +77,16 @@ async fn recover_follower(disk: &LocalDisk, running: &RunningReplica, node: Node
     }
 }
 
-/// The files are smaller than the rows if the rows compress well, and larger after deletes.
+/// The files are smaller than the rows if the rows compress well or share payloads, and larger after deletes.
 async fn measure(running: &RunningReplica, free_bytes: u64) -> Fit {
     let data = running.data.clone();
-    let measuring =
-        move || if data.size_bytes() <= free_bytes { Ok(Fit::Whole) } else { fit(&*data.view(), free_bytes) };
+    let measuring = move || {
+        if data.size_bytes() * u64::from(MAX_REFERENCES) <= free_bytes {
+            Ok(Fit::Whole)
+        } else {
+            fit(&*data.view(), free_bytes)
+        }
+    };
     let measured = async { anyhow::Ok(tokio::task::spawn_blocking(measuring).await??) };
     measured.await.unwrap_or_else(|error| {
         tracing::warn!(group = %running.group, %error, "failed to measure the data size of a shard");

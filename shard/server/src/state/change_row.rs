@@ -154,7 +154,7 @@ pub(super) fn encode(change: &Change, before: Option<(Before, Bytes)>) -> Bytes 
     row.into()
 }
 
-fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {
+pub(super) fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {
     let damaged = || Error::Internal("damaged change record".to_owned());
     let (header, before, mut payload) = match row.strip_prefix(&[WITH_BEFORE]) {
         Some(rest) => {

@@ -6,12 +6,17 @@ use bytes::Bytes;
 use fjall::Snapshot;
 use imbl::OrdMap;
 
+use super::values::ValueFiles;
+use super::values::ledger::Ledger;
 use super::workarounds::trees::Trees;
+use crate::Result;
 use crate::data::{Keyspace, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 
 /// Memory overhead of a row: two handles in a half-full node of the map, and their reference counts.
 const ROW_OVERHEAD_BYTES: u64 = 160;
+/// A smaller value is always copied into a buffer.
+const UNCOPIED_BYTES: usize = 4 << 10;
 
 /// The newest value of each key; `None` marks a delete.
 pub(super) type Changes = OrdMap<Bytes, Option<Bytes>>;
@@ -45,11 +50,20 @@ pub(super) struct State {
     /// The buffer that is being written to the database.
     pub(super) sealed: Option<Arc<Buffer>>,
     pub(super) snapshot: Arc<Snapshot>,
+    /// The files that the snapshot lists.
+    pub(super) values: ValueFiles,
 }
 
 impl State {
-    pub(super) fn new(snapshot: Snapshot) -> Arc<Self> {
-        Arc::new(State { active: Buffer::default(), sealed: None, snapshot: Arc::new(snapshot) })
+    pub(super) fn new(trees: &Trees) -> Result<Arc<Self>> {
+        let snapshot = Arc::new(trees.db.snapshot());
+        let values = ValueFiles::open(Ledger { trees, snapshot: &snapshot })?;
+        Ok(Arc::new(State { active: Buffer::default(), sealed: None, snapshot, values }))
+    }
+
+    /// Returns a row of the snapshot as it was written.
+    pub(super) fn resolve(&self, trees: &Trees, keyspace: Keyspace, stored: Bytes) -> Result<Bytes> {
+        self.values.resolve(Ledger { trees, snapshot: &self.snapshot }, keyspace, stored)
     }
 
     /// Returns the changes that override the snapshot, oldest first.
@@ -63,6 +77,10 @@ impl State {
         self.changes(keyspace).rev().find_map(|changes| changes.get(key))
     }
 
+    fn renew_snapshot(&mut self, trees: &Trees) -> Arc<Snapshot> {
+        std::mem::replace(&mut self.snapshot, Arc::new(trees.db.snapshot()))
+    }
+
     /// Returns the memory that both buffers use.
     pub(super) fn bytes(&self) -> u64 {
         self.active.bytes + self.sealed.as_ref().map_or(0, |sealed| sealed.bytes)
@@ -73,10 +91,10 @@ impl State {
 pub(super) struct Published(RwLock<Arc<State>>);
 
 impl Published {
-    pub(super) fn new(trees: &Trees) -> Arc<Self> {
+    pub(super) fn new(trees: &Trees) -> Result<Arc<Self>> {
         // Fjall's watermark treats a snapshot with the sequence number 0 as absent (`gc` in `snapshot_tracker.rs`).
         trees.advance();
-        Arc::new(Published(RwLock::new(State::new(trees.db.snapshot()))))
+        Ok(Arc::new(Published(RwLock::new(State::new(trees)?))))
     }
 
     pub(super) fn get(&self) -> Arc<State> {
@@ -85,9 +103,8 @@ impl Published {
 
     /// Adds a batch to the active buffer.
     pub(super) fn write(&self, mut batch: WriteBatch) {
-        // A slice would keep its entire source message alive.
         for (_, key, value) in &mut batch.operations {
-            (*key, *value) = (Bytes::copy_from_slice(key), value.as_deref().map(Bytes::copy_from_slice));
+            (*key, *value) = (Bytes::copy_from_slice(key), value.take().map(detached));
         }
         self.change(|state| state.active.apply(batch));
     }
@@ -101,23 +118,35 @@ impl Published {
     }
 
     /// Drops the sealed buffer, whose rows the database now has.
-    pub(super) fn release_sealed(&self, trees: &Trees) {
-        self.renew_snapshot(trees);
-        drop(self.change(|state| state.sealed.take()));
-    }
-
-    fn renew_snapshot(&self, trees: &Trees) {
-        drop(self.change(|state| std::mem::replace(&mut state.snapshot, Arc::new(trees.db.snapshot()))));
+    pub(super) fn release_sealed(&self, trees: &Trees, values: ValueFiles) {
+        drop(self.change(|state| {
+            (state.renew_snapshot(trees), std::mem::replace(&mut state.values, values), state.sealed.take())
+        }));
     }
 
     /// Frees the memtables and tables that no view needs.
     pub(super) fn forget_versions(&self, trees: &Trees) {
         trees.advance();
-        self.renew_snapshot(trees);
+        // During a flush, the database may list other value files already.
+        drop(self.change(|state| state.sealed.is_none().then(|| state.renew_snapshot(trees))));
         trees.forget_versions();
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(Arc::make_mut(&mut self.0.write().unpoisoned()))
+    }
+}
+
+/// Returns bytes that keep no larger allocation alive, such as their entire source message.
+fn detached(value: Bytes) -> Bytes {
+    if value.len() < UNCOPIED_BYTES {
+        return Bytes::copy_from_slice(&value);
+    }
+    // This copies only what is shared or not at the start of its allocation.
+    let owned = Vec::from(value);
+    if owned.capacity() - owned.len() <= owned.len() / 16 {
+        owned.into()
+    } else {
+        Bytes::copy_from_slice(&owned)
     }
 }

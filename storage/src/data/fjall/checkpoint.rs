@@ -8,8 +8,9 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::database::Database;
-use crate::disk::dirs::{copy, create_dir, remove_dir, sync_dir, sync_dirs};
+use super::generation::Generation;
+use super::values;
+use crate::disk::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs};
 
 use super::workarounds::links::{Files, link_database};
 use crate::data::checkpoint::{CheckpointManifest, CheckpointRequest, describe};
@@ -26,15 +27,14 @@ pub(super) const LINKED_DIRS: [&str; 2] = [LINKED_DIR, "renewed"];
 /// Checkpoints a database of the store in `dir` to `target`, which must not exist. No flush may run meanwhile.
 pub(super) fn take(
     dir: &Path,
-    database: &Database,
-
+    generation: &Generation,
     target: &Path,
     request: &CheckpointRequest,
 ) -> Result<CheckpointManifest> {
     if target.exists() {
         return Err(Error::Options { option: "target", reason: format!("{} exists", target.display()) });
     }
-    if !database.has_inodes_for_checkpoint() {
+    if !generation.db().has_inodes_for_checkpoint(&generation.state().values) {
         return Err(Error::Full { path: target.to_owned() });
     }
     let parent =
@@ -44,7 +44,7 @@ pub(super) fn take(
     let linked = if device(parent)? == device(dir)? { partial.clone() } else { dir.join(LINKED_DIR) };
     remove_dir(&partial)?;
     remove_dir(&linked)?;
-    let made = make(database, &linked, &partial, request);
+    let made = make(generation, &linked, &partial, request);
     if linked != partial {
         remove_dir(&linked)?;
     }
@@ -61,14 +61,24 @@ pub(super) fn take(
 }
 
 fn make(
-    database: &Database,
-
+    generation: &Generation,
     linked: &Path,
     partial: &Path,
     request: &CheckpointRequest,
 ) -> Result<CheckpointManifest> {
+    let (database, values) = (generation.db(), generation.state().values.clone());
     let sequence = database.trees().sequence();
     let Files { mut tables, others } = link_database(database.trees(), linked)?;
+    if values.count() > 0 {
+        create_dir(&linked.join(values::DIR))?;
+    }
+    for file in values.described() {
+        let path = database.path().join(&file.path);
+        if !link(&path, &linked.join(&file.path))? {
+            return Err(Error::Corrupt { path, offset: 0, what: "value file: it is missing".to_owned() });
+        }
+        tables.push(file);
+    }
     if linked != partial {
         for path in tables.iter().map(|table| &table.path).chain(&others) {
             let to = partial.join(path);

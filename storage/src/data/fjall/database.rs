@@ -2,8 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use fjall::compaction::filter::Factory;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
@@ -11,6 +10,7 @@ use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, Snapshot}
 
 use super::shared_space::{SharedSpace, merge_bytes};
 use super::tiers::MERGE_RUNS;
+use super::values::{Payloads, ValueFiles};
 use super::workarounds::cache::SharedCache;
 use super::workarounds::current_dir::check_current_dir;
 use super::workarounds::layout::tree_bytes;
@@ -34,8 +34,8 @@ const MAX_RUNS: usize = 128;
 pub(super) struct Workers {
     pub(super) flushes: SharedWorkers,
     pub(super) merges: SharedWorkers,
-    /// See [`Rules::may_stack`].
-    pub(super) may_stack: Arc<AtomicBool>,
+    /// Set once versions before 0.4 are excluded, which also allows [`Rules::may_stack`].
+    pub(super) payloads: Arc<OnceLock<Payloads>>,
 }
 
 /// A database and its four keyspaces.
@@ -44,6 +44,7 @@ pub(super) struct Database {
     merges: [Member; 2],
     trees: Trees,
     space: Arc<SharedSpace>,
+    payloads: Arc<OnceLock<Payloads>>,
 }
 
 impl fmt::Debug for Database {
@@ -76,15 +77,15 @@ impl Database {
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees::new(path, keyspaces, db);
         let merges = std::array::from_fn(|_| {
-            let (trees, space, may_stack) = (trees.clone(), space.clone(), shared.may_stack.clone());
+            let (trees, space, payloads) = (trees.clone(), space.clone(), shared.payloads.clone());
             shared.merges.add(move || {
                 trees.merge_all(|| Rules {
                     max_bytes: space.max_merge_bytes(&trees.path),
-                    may_stack: may_stack.load(Ordering::Relaxed),
+                    may_stack: payloads.get().is_some(),
                 })
             })
         });
-        Ok(Arc::new(Database { merges, trees, space: space.clone() }))
+        Ok(Arc::new(Database { merges, trees, space: space.clone(), payloads: shared.payloads.clone() }))
     }
 
     /// Fails once a merge has failed.
@@ -97,6 +98,10 @@ impl Database {
         if self.trees.unmerged_runs() >= MERGE_RUNS {
             self.merges.iter().for_each(Member::wake);
         }
+    }
+
+    pub(super) fn payloads(&self) -> Option<Payloads> {
+        self.payloads.get().copied()
     }
 
     pub(super) fn space(&self) -> &SharedSpace {
@@ -125,9 +130,11 @@ impl Database {
             + self.trees.memtable_bytes()
     }
 
-    /// Returns the maximum output size of the largest table merge.
-    pub(super) fn merge_bytes(&self) -> u64 {
-        merge_bytes(self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0))
+    /// Returns the maximum output size of the largest table merge, with that of rewriting the value files.
+    pub(super) fn merge_bytes(&self, values: &ValueFiles) -> u64 {
+        merge_bytes(
+            self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0) + values.bytes,
+        )
     }
 
     /// Returns whether there is enough disk space to flush all memtables, and a buffer of this size.
@@ -140,8 +147,8 @@ impl Database {
     }
 
     /// Returns whether there are enough inodes for a checkpoint.
-    pub(super) fn has_inodes_for_checkpoint(&self) -> bool {
-        self.space.fits_checkpoint(self.path(), self.trees.tables())
+    pub(super) fn has_inodes_for_checkpoint(&self, values: &ValueFiles) -> bool {
+        self.space.fits_checkpoint(self.path(), self.trees.tables() + values.count())
     }
 
     /// Returns the size of the tables or of the journals, whichever is larger, since they mostly hold the

@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 
@@ -13,6 +12,7 @@ use super::shared_space::SharedSpace;
 use super::workarounds::cache::SharedCache;
 use super::workarounds::empty::EmptyDatabase;
 
+use super::values::Payloads;
 use super::workarounds::shared_workers::SharedWorkers;
 use super::workarounds::{journal, version_files};
 use super::write_buffers::WriteBuffers;
@@ -59,7 +59,7 @@ impl FjallEngine {
         let shared_workers = Workers {
             flushes: SharedWorkers::start("data-worker")?,
             merges: SharedWorkers::start("data-merger")?,
-            may_stack: Arc::default(),
+            payloads: Arc::default(),
         };
         let space = Arc::<SharedSpace>::default();
         let buffers = WriteBuffers::new(options.write_buffer_bytes, space.clone());
@@ -87,9 +87,9 @@ impl FjallEngine {
         self.buffers.pending_bytes()
     }
 
-    /// Lets merges write less, by a layout of tables that versions before 0.4 must not find.
-    pub fn exclude_earlier_versions(&self) {
-        self.shared_workers.may_stack.store(true, Ordering::Relaxed);
+    /// Lets the stores write less, by value files and a layout of tables that versions before 0.4 must not find.
+    pub fn exclude_earlier_versions(&self, payloads: Payloads) {
+        self.shared_workers.payloads.get_or_init(|| payloads);
     }
 
     /// Makes writes wait for free disk space instead of failing. A node that monitors its space

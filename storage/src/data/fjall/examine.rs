@@ -4,6 +4,7 @@ use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::buffer::State;
 use super::database::Database;
 use super::engine::FjallEngine;
 use super::pointer::{self, generation_dir};
@@ -105,10 +106,13 @@ fn read(engine: &Arc<FjallEngine>, copy: &Path, found: &mut Examined) -> Result<
     for keyspace in Keyspace::ALL {
         compare_tables(&database, keyspace, found)?;
     }
+    if found.damaged.is_empty() {
+        compare_value_files(&database, found)?;
+    }
     if !found.damaged.is_empty() {
         return Ok(());
     }
-    let view = FjallView::of_checkpoint(database);
+    let view = FjallView::of_checkpoint(database)?;
     for keyspace in Keyspace::ALL {
         for row in view.scan(keyspace, Unbounded, Unbounded, Direction::Forward) {
             row?;
@@ -124,6 +128,16 @@ fn compare_tables(database: &Database, keyspace: Keyspace, found: &mut Examined)
     for (path, xxh3) in &tree.tables {
         if describe(&RealDisk, database.path(), path)?.xxh3 != *xxh3 {
             let (path, what) = (database.path().join(path), "table: checksum mismatch".to_owned());
+            found.damaged.push(Error::Corrupt { path, offset: 0, what });
+        }
+    }
+    Ok(())
+}
+
+fn compare_value_files(database: &Database, found: &mut Examined) -> Result<()> {
+    for file in State::new(database.trees())?.values.described() {
+        if describe(&RealDisk, database.path(), &file.path)?.xxh3 != file.xxh3 {
+            let (path, what) = (database.path().join(file.path), "value file: checksum mismatch".to_owned());
             found.damaged.push(Error::Corrupt { path, offset: 0, what });
         }
     }

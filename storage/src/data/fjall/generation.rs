@@ -49,7 +49,8 @@ impl Generation {
         workers: &SharedWorkers,
     ) -> Result<Arc<Self>> {
         let directory = Directory { path: db.path().to_owned(), retired: AtomicBool::new(false), inbox };
-        let published = Published::new(db.trees());
+        let published = Published::new(db.trees())?;
+        published.get().values.remove_unlisted(db.path())?;
         let writes = Arc::new(WriteBehind::new(db.clone(), published.clone())?);
         let flushed = writes.clone();
         let flushes = workers.add(move || match flushed.flush_requested() {
@@ -99,8 +100,15 @@ impl Generation {
         self.published.forget_versions(self.db.trees());
     }
 
-    /// Rewrites all tables, dropping data that no view needs, and removes the old tables.
+    /// Returns the size of the tables, the value files and the buffers.
+    pub(super) fn size_bytes(&self) -> u64 {
+        let state = self.state();
+        self.db.size_bytes() + state.values.bytes + state.bytes()
+    }
+
+    /// Rewrites the value files and all tables, dropping data that no view needs, and removes the old ones.
     pub(super) fn compact(&self) -> Result<()> {
+        self.writes.compact_values()?;
         self.release_tables();
         self.db.trees().compact()?;
         self.release_tables();

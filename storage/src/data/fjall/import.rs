@@ -97,11 +97,12 @@ const STEP: u64 = 1 << 20;
 fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> Result<()> {
     let path = database.path();
     let fail = |error| engine_error("ingest", path, error);
-    let replaced = store.writable()?.db().size_bytes();
+    let replaced = store.writable()?.size_bytes();
     let (mut written, mut checked_at_bytes) = (0, 0);
     for keyspace in Keyspace::ALL {
         let mut ingestion = database.keyspace(keyspace).start_ingestion().map_err(fail)?;
         while let Some((key, value)) = stream.row(keyspace)? {
+            super::values::check_unreserved(keyspace, key, value)?;
             written += (key.len() + value.len()) as u64;
             if written >= checked_at_bytes + STEP {
                 checked_at_bytes = written;

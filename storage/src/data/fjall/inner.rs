@@ -101,6 +101,9 @@ impl Inner {
 
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         batch.validate()?;
+        for (keyspace, key, value) in &batch.operations {
+            super::values::check_unreserved(*keyspace, key, value.as_deref().unwrap_or_default())?;
+        }
         let bytes = batch.bytes();
         let rows = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Data).count();
         let gate = self.gate.lock().unpoisoned();

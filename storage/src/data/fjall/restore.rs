@@ -9,9 +9,9 @@ use crate::disk::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs}
 
 use super::generation::Generation;
 use super::inner::Inner;
-use super::pointer;
 use super::pointer::generation_dir;
 use super::workarounds::layout::is_immutable;
+use super::{pointer, values};
 use crate::data::checkpoint::CheckpointManifest;
 use crate::disk::RealDisk;
 use crate::{Error, Result};
@@ -47,7 +47,7 @@ fn open(
     for file in &manifest.files {
         let (from, to) = (checkpoint.join(&file.path), path.join(&file.path));
         create_dir(to.parent().unwrap_or(&path))?;
-        if !is_immutable(&file.path) {
+        if !is_immutable(&file.path) && !Path::new(&file.path).starts_with(values::DIR) {
             copy(&from, &to)?;
         } else if !link(&from, &to)? {
             return Err(Error::NotFound { what: format!("checkpoint file {}", from.display()) });

@@ -1,12 +1,14 @@
 //! Reads the rows of a store that Fjall cannot open or scan, and finds the key ranges that it has lost.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::path::Path;
 
 use bytes::Bytes;
 
 use super::pointer;
+use super::values::ledger;
+use super::values::salvage::DamagedValues;
 use super::workarounds::table_files::{self, TableFile, TableIndex, Version};
 use crate::Result;
 use crate::data::Keyspace;
@@ -37,30 +39,52 @@ pub(crate) fn read(
     let closed = pointer::read_closed(store).ok().flatten().filter(|(closed, _)| *closed == number);
     let (journaled, lacks_batches) = table_files::journaled(&database, closed.map(|(_, end)| end))?;
     let mut holes = Vec::from_iter(lacks_batches.then(|| Hole::everything(Keyspace::Data)));
+    let mut values = DamagedValues { database: &database, ledger: BTreeMap::new() };
+    read_tree(&database, Keyspace::Meta, Vec::new(), &mut |key, row| {
+        values.ledger.extend(ledger::has(Keyspace::Meta, &key).then_some((key, row)));
+        Ok(())
+    })?;
     for (keyspace, journaled) in Keyspace::ALL.into_iter().zip(journaled) {
-        let runs = table_files::runs(&database, keyspace as u64);
         if !database.join(format!("keyspaces/{}/tables", keyspace as u8)).is_dir() {
             holes.push(Hole::everything(keyspace));
         }
-        runs.iter().flatten().try_for_each(TableFile::check_access)?;
-        let gaps: Vec<Gap> = runs.iter().flatten().flat_map(|table| gaps(table, keyspace)).collect();
-        let rows = |run: Vec<TableFile>| -> Box<dyn Iterator<Item = Version>> {
-            Box::new(run.into_iter().flat_map(|table| table.blocks()).flatten().flatten())
-        };
-        let sources = runs.into_iter().map(rows).chain([Box::new(journaled.into_iter()) as _]);
-        for row in newest(sources.collect()) {
-            let hides = |gap: &Gap| {
-                gap.hole.covers(keyspace, &row.key) && gap.index.as_ref().is_some_and(|it| it.may_hide(&row))
-            };
-            if !gaps.iter().any(hides)
-                && let Some(value) = row.value
-            {
-                visit(keyspace, row.key, value)?;
+        let of_tables = read_tree(&database, keyspace, journaled, &mut |key, stored| {
+            match values.resolve(keyspace, stored)? {
+                _ if ledger::has(keyspace, &key) => {}
+                Some(row) => visit(keyspace, key, row)?,
+                None => holes.push(Hole::of_key(keyspace, key)),
             }
-        }
-        holes.extend(gaps.into_iter().map(|gap| gap.hole));
+            Ok(())
+        })?;
+        holes.extend(of_tables);
     }
     Ok(holes)
+}
+
+fn read_tree(
+    database: &Path,
+    keyspace: Keyspace,
+    journaled: Vec<Version>,
+    visit: &mut dyn FnMut(Bytes, Bytes) -> Result<()>,
+) -> Result<Vec<Hole>> {
+    let runs = table_files::runs(database, keyspace as u64);
+    runs.iter().flatten().try_for_each(TableFile::check_access)?;
+    let gaps: Vec<Gap> = runs.iter().flatten().flat_map(|table| gaps(table, keyspace)).collect();
+    let rows = |run: Vec<TableFile>| -> Box<dyn Iterator<Item = Version>> {
+        Box::new(run.into_iter().flat_map(|table| table.blocks()).flatten().flatten())
+    };
+    let sources = runs.into_iter().map(rows).chain([Box::new(journaled.into_iter()) as _]);
+    for row in newest(sources.collect()) {
+        let hides = |gap: &Gap| {
+            gap.hole.covers(keyspace, &row.key) && gap.index.as_ref().is_some_and(|it| it.may_hide(&row))
+        };
+        if !gaps.iter().any(hides)
+            && let Some(value) = row.value
+        {
+            visit(row.key, value)?;
+        }
+    }
+    Ok(gaps.into_iter().map(|gap| gap.hole).collect())
 }
 
 fn gaps(table: &TableFile, keyspace: Keyspace) -> Vec<Gap> {

@@ -131,6 +131,11 @@ impl SharedSpace {
         self.fits(path, Margin::Flush.space().plus(Space { bytes, inodes }))
     }
 
+    /// Returns whether `bytes` can be rewritten now.
+    pub(super) fn fits_rewrite(&self, path: &Path, bytes: u64) -> bool {
+        self.fits(path, Margin::Merge.space().plus(Space::bytes(bytes)))
+    }
+
     /// Waits until a batch of `bytes` bytes can be written.
     ///
     /// # Errors

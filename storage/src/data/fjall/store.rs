@@ -218,7 +218,7 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.inner.serving().map_or(0, |generation| generation.db().size_bytes() + generation.state().bytes())
+        self.inner.serving().map_or(0, |generation| generation.size_bytes())
     }
 
     fn statistics(&self) -> DataStatistics {
@@ -234,7 +234,7 @@ impl ApplicationDataStorage for FjallData {
         }
         DataStatistics {
             rows,
-            bytes: db.size_bytes() + state.bytes(),
+            bytes: generation.size_bytes(),
             unflushed_bytes: db.trees().memtable_bytes() + state.bytes(),
             tables: db.trees().tables(),
             operations,
@@ -249,7 +249,8 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn stored_bytes(&self) -> Result<u64> {
-        self.inner.writable()?.db().stored_bytes()
+        let generation = self.inner.writable()?;
+        Ok(generation.db().stored_bytes()? + generation.state().values.bytes)
     }
 
     fn flush(&self) -> Result<()> {
@@ -285,16 +286,15 @@ impl SnapshotCapableStorage for FjallData {
         let inner = &self.inner;
         let generation = inner.writable()?;
         // Writes go to the buffer, so they need not wait.
-        let manifest = generation
-            .writes()
-            .flush_then(|| checkpoint::take(&inner.dir, generation.db(), target, request))?;
+        let manifest =
+            generation.writes().flush_then(|| checkpoint::take(&inner.dir, &generation, target, request))?;
         inner.operations.checkpoints.add(1);
         Ok(manifest)
     }
 
     fn open_checkpoint(&self, target: &Path) -> Result<Box<dyn DataView>> {
         CheckpointManifest::read(&RealDisk, target, checkpoint::ENGINE)?;
-        Ok(Box::new(FjallView::of_checkpoint(self.inner.engine.checkpoint(target)?)))
+        Ok(Box::new(FjallView::of_checkpoint(self.inner.engine.checkpoint(target)?)?))
     }
 
     fn verify_checkpoint(&self, target: &Path) -> Result<CheckpointManifest> {

@@ -11,6 +11,7 @@ use super::buffer::State;
 use super::database::Database;
 use super::engine_error;
 use super::generation::Generation;
+use super::values::ledger;
 use crate::data::merge::{self, Rows};
 use crate::data::statistics::Operations;
 use crate::data::stream::write_all;
@@ -45,9 +46,9 @@ impl FjallView {
         FjallView { open, operations }
     }
 
-    pub(super) fn of_checkpoint(database: Arc<Database>) -> Self {
-        let open = Some((State::new(database.snapshot()), Source::Checkpoint(database)));
-        FjallView { open, operations: Arc::default() }
+    pub(super) fn of_checkpoint(database: Arc<Database>) -> Result<Self> {
+        let open = Some((State::new(database.trees())?, Source::Checkpoint(database)));
+        Ok(FjallView { open, operations: Arc::default() })
     }
 
     fn open(&self) -> Result<(&State, &Database)> {
@@ -79,7 +80,7 @@ impl DataView for FjallView {
         }
         let value = state.snapshot.get(db.keyspace(keyspace), key);
         let value = value.map_err(|error| engine_error("read", db.path(), error))?;
-        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+        value.map(|value| state.resolve(db.trees(), keyspace, Bytes::copy_from_slice(&value))).transpose()
     }
 
     fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
@@ -125,14 +126,18 @@ impl DataView for FjallView {
             Direction::Forward => Box::new(rows.map(row)),
             Direction::Backward => Box::new(rows.rev().map(row)),
         };
-        state
+        let rows = state
             .changes(keyspace)
-            .fold(rows, |rows, changes| merge::overlay(rows, changes.range(range.clone()), direction))
+            .fold(rows, |rows, changes| merge::overlay(rows, changes.range(range.clone()), direction));
+        let rows = rows.filter(move |row| !row.as_ref().is_ok_and(|(key, _)| ledger::has(keyspace, key)));
+        Box::new(rows.map(move |row| {
+            row.and_then(|(key, value)| Ok((key, state.resolve(db.trees(), keyspace, value)?)))
+        }))
     }
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {
         let (state, db) = self.open()?;
-        if state.bytes() > 0 {
+        if state.bytes() > 0 || state.values.count() > 0 {
             return merge::export(self, into);
         }
         write_all(into, |keyspace| {

@@ -6,11 +6,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use super::buffer::Published;
+use super::buffer::{Buffer, Published};
 use super::database::Database;
 use super::legacy::{self, LegacyJournal};
 use super::log_journal::LogJournal;
+use super::values::ledger::Ledger;
+use super::values::{Collect, Separation, ValueFiles};
 use super::workarounds::tables::{self, Atomicity};
+use crate::disk::Margin;
 
 use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
@@ -144,6 +147,27 @@ impl WriteBehind {
     /// # Errors
     /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush_then<T>(&self, then: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.flush_collecting(Collect::AsNeeded, then)
+    }
+
+    /// Rewrites the value files that have unused space, a few with each flush. Waits for disk space like a merge.
+    pub(super) fn compact_values(&self) -> Result<()> {
+        let values = || self.published.get().values.clone();
+        let (collect, full) =
+            (Collect::Below(values().next), || Error::Full { path: self.db.path().to_owned() });
+        loop {
+            let Some(bytes) = values().next_rewrite_bytes(collect) else { return Ok(()) };
+            let (space, before) = (self.db.space(), (values().next, values().count()));
+            if space.is_stopped() || !space.wait_for_space(self.db.path(), bytes, Margin::Merge) {
+                return Err(Error::Closed);
+            }
+            if self.flush_collecting(collect, || Ok((values().next, values().count())))? == before {
+                return Err(full());
+            }
+        }
+    }
+
+    fn flush_collecting<T>(&self, collect: Collect, then: impl FnOnce() -> Result<T>) -> Result<T> {
         let is_closed = self.is_closed.lock().unpoisoned();
         if *is_closed {
             return Err(Error::Closed);
@@ -153,8 +177,8 @@ impl WriteBehind {
         if !self.db.has_space_to_flush(bytes) {
             return Err(Error::Full { path: self.db.path().to_owned() });
         }
-        if bytes > 0 || self.journals().legacy.has_batches() {
-            self.add_tables().map_err(|error| self.failure.get_or_init(|| error).as_poison())?;
+        if bytes > 0 || collect != Collect::AsNeeded || self.journals().legacy.has_batches() {
+            self.add_tables(collect).map_err(|error| self.failure.get_or_init(|| error).as_poison())?;
         }
         self.is_requested.store(false, Ordering::Relaxed);
         then()
@@ -164,11 +188,11 @@ impl WriteBehind {
     /// writes.
     pub(super) fn close(&self, generation: u64, open_stores: usize) -> Result<()> {
         let is_small = self.published.get().active.written_bytes < IDLE_REPLAY_BYTES;
-        let stored = if !self.has_left_legacy() || (is_small && open_stores > FLUSHED_AT_CLOSE) {
-            Ok(())
-        } else {
-            self.flush_then(|| Ok(()))
-        };
+        // Fjall's replay would not release the payloads of the rows that it replaces.
+        let has_values = self.published.get().values.count() > 0;
+        let is_left_to_journal =
+            if self.has_left_legacy() { is_small && open_stores > FLUSHED_AT_CLOSE } else { !has_values };
+        let stored = if is_left_to_journal { Ok(()) } else { self.flush_then(|| Ok(())) };
         *self.is_closed.lock().unpoisoned() = true;
         match stored {
             Ok(()) | Err(Error::Full { .. }) => self.check()?,
@@ -178,7 +202,7 @@ impl WriteBehind {
         if legacy.is_in_use() { legacy.close(generation) } else { Ok(()) }
     }
 
-    fn add_tables(&self) -> Result<()> {
+    fn add_tables(&self, collect: Collect) -> Result<()> {
         let trees = self.db.trees();
         trees.flush_memtables()?;
         let unsynced = self.journals().legacy.unsynced();
@@ -192,14 +216,34 @@ impl WriteBehind {
         let (buffer, sequence) = (self.published.seal(), trees.next_sequence());
         drop(journals);
         let atomicity = if legacy.is_empty() { Atomicity::Undo } else { Atomicity::Journal };
-        tables::add(trees, &buffer.changes, sequence, atomicity)?;
-        self.published.release_sealed(trees);
+        let values = self.store(&buffer, sequence, atomicity, collect)?;
+        self.published.release_sealed(trees, values);
         legacy::remove(&legacy)?;
         log.map_or(Ok(()), |log| log.purge())?;
         trees.drop_deleted_history()?;
         self.published.forget_versions(trees);
         self.db.merge_soon();
         Ok(())
+    }
+
+    /// Writes a sealed buffer, and returns the value files that the database then lists.
+    fn store(
+        &self,
+        buffer: &Buffer,
+        sequence: u64,
+        atomicity: Atomicity,
+        collect: Collect,
+    ) -> Result<ValueFiles> {
+        let (trees, mut changes) = (self.db.trees(), buffer.changes.clone());
+        let (snapshot, values) = (self.db.snapshot(), self.published.get().values.clone());
+        let mut separation = Separation::new(Ledger { trees, snapshot: &snapshot }, values);
+        // Without the undo file, the ledger changes after the rows. That is safe for releasing payloads, but not for adding.
+        separation.separate(&mut changes, self.db.payloads().filter(|_| atomicity == Atomicity::Undo))?;
+        separation
+            .collect(collect, |bytes| self.db.space().fits_rewrite(self.db.path(), bytes + buffer.bytes))?;
+        separation.record(&mut changes);
+        tables::add(trees, &changes, sequence, atomicity)?;
+        Ok(separation.commit())
     }
 
     fn journals(&self) -> MutexGuard<'_, Journals> {

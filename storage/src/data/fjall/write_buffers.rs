@@ -186,13 +186,13 @@ impl WriteBuffers {
             let recovered = db.trees().memtable_bytes();
             let (bytes, written) = (state.bytes() + recovered, state.active.written_bytes + recovered);
             let is_flushing = state.sealed.is_some();
+            merge = merge.max(db.merge_bytes(&state.values));
             drop(state);
             let id = Arc::as_ptr(generation) as usize;
             let mut seen = Seen::next(before.get(&id), written, now);
             seen.release(generation, now, lacks_space);
             after.insert(id, seen);
             pending += bytes;
-            merge = merge.max(db.merge_bytes());
             let replay = if now - seen.last_write >= IDLE { IDLE_REPLAY_BYTES } else { REPLAY_BYTES };
             if is_flushing {
                 flushing += Keyspace::ALL.len() as u64;

@@ -145,3 +145,18 @@ fn a_held_state_lasts_for_three_times_the_limits_unless_the_disk_is_full() {
         assert!(history_bytes(&*store) < 110_000);
     }
 }
+
+#[test]
+fn the_data_layer_is_shown_the_payloads_of_a_value_and_of_its_change() {
+    let (old, new) = ("o".repeat(20_000), "n".repeat(30_000));
+    let (mut fixture, store) = fixture([keep(KEEP), put("a", &old)]);
+    fixture.pass(3 * 86_400);
+    fixture.run(put("a", &new));
+    for (keyspace, expected) in [(Keyspace::Data, ["", &new]), (Keyspace::History, [&old, &new])] {
+        let (_, row) =
+            store.view().scan(keyspace, Unbounded, Unbounded, Direction::Backward).next().unwrap().unwrap();
+        let found =
+            odgm_shard_server::state::payloads(keyspace, &row).into_iter().map(|range| row.slice(range));
+        assert!(found.eq(expected), "{keyspace:?}");
+    }
+}

@@ -6,13 +6,14 @@
 use std::path::Path;
 
 use super::journal;
+use crate::data::fjall::values;
 use crate::{Error, Result};
 
-/// Copies a fjall directory. Tables and tree versions are immutable and become symbolic links. Everything
+/// Copies a fjall directory. Tables, value files and tree versions are immutable and become symbolic links. Everything
 /// else is copied byte by byte, without the trailing holes of journals.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to).map_err(|error| Error::io("create", to, error))?;
-    let tables = from.file_name().is_some_and(|name| name == "tables");
+    let tables = from.file_name().is_some_and(|name| name == "tables" || name == values::DIR);
     let entries = std::fs::read_dir(from).map_err(|error| Error::io("list", from, error))?;
     for entry in entries {
         let entry = entry.map_err(|error| Error::io("list", from, error))?;

@@ -1,0 +1,132 @@
+//! Large payloads in files beside the tables (docs/internals/formats/data.md).
+//!
+//! A flush writes each such payload once, and the rows that contain it get a [reference](row) instead, which is all
+//! that merges rewrite. The [ledger] counts the references. It consists of hidden rows, so it changes atomically with
+//! the tables. Fjall's own separation cannot share a payload between keyspaces, or be enabled in an existing one.
+
+mod file;
+mod flush;
+mod garbage;
+pub(super) mod ledger;
+mod row;
+pub(super) mod salvage;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::file::ValueFile;
+pub(super) use self::flush::Separation;
+pub(super) use self::garbage::Collect;
+use self::ledger::{FileRecord, Ledger};
+use self::row::Reference;
+use crate::data::Keyspace;
+use crate::data::checkpoint::CheckpointFile;
+use crate::disk::dirs::list_if_exists;
+use crate::disk::{Disk, RealDisk};
+use crate::{Error, Result};
+
+/// The directory of the files, in that of their database.
+pub(super) const DIR: &str = "values";
+/// The keyspaces whose rows may have references.
+const KEYSPACES: [Keyspace; 2] = [Keyspace::Data, Keyspace::History];
+
+/// The most rows that share a payload: a value, its change, and the change that has replaced it. An import shares none,
+/// so it may take this many times the space of its source.
+pub const MAX_REFERENCES: u32 = 3;
+
+/// Returns the parts of a row that other rows may repeat, in order. The answer affects only how the row is stored.
+pub type Payloads = fn(Keyspace, &Bytes) -> Vec<Range<usize>>;
+
+/// The value files of a database after some flush. They stay on disk as long as any copy of this exists.
+#[derive(Clone, Default)]
+pub(crate) struct ValueFiles {
+    /// A file has the payloads that were first written to the numbers from its key up to the next key.
+    files: imbl::OrdMap<u64, (FileRecord, Arc<ValueFile>)>,
+    /// The number of the next file.
+    pub(super) next: u64,
+    /// The size of all files.
+    pub(super) bytes: u64,
+}
+
+impl ValueFiles {
+    /// # Errors
+    /// [`Error::Corrupt`] if a file is missing or has the wrong size.
+    pub(super) fn open(ledger: Ledger<'_>) -> Result<Self> {
+        let mut opened = ValueFiles::default();
+        for (first, record) in ledger.files()? {
+            let file = ValueFile::new(&ledger.trees.path, record.number);
+            file.check_size(record.bytes)?;
+            opened.insert(first, record, file);
+        }
+        Ok(opened)
+    }
+
+    /// Removes the files of interrupted flushes, and those that an earlier process had released.
+    pub(super) fn remove_unlisted(&self, database: &Path) -> Result<()> {
+        let listed = BTreeSet::from_iter(self.files.values().map(|(_, file)| &file.path));
+        let paths = list_if_exists(&database.join(DIR))?;
+        paths
+            .iter()
+            .filter(|path| !listed.contains(path) && path.is_file())
+            .try_for_each(|path| RealDisk.remove(path))
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.files.len() as u64
+    }
+
+    /// Returns the files by their paths in the database.
+    pub(super) fn described(&self) -> impl Iterator<Item = CheckpointFile> {
+        self.records().map(|FileRecord { number, bytes, xxh3, .. }| CheckpointFile {
+            path: format!("{DIR}/{number}"),
+            bytes,
+            xxh3,
+        })
+    }
+
+    /// Returns how many bytes the next rewrite copies, if one is due.
+    pub(super) fn next_rewrite_bytes(&self, collect: Collect) -> Option<u64> {
+        let records = Vec::from_iter(self.records());
+        Some(records[garbage::next_rewrite(&records, collect)?].iter().map(|file| file.live_bytes).sum())
+    }
+
+    /// Returns a row as it was written.
+    pub(super) fn resolve(&self, ledger: Ledger<'_>, keyspace: Keyspace, stored: Bytes) -> Result<Bytes> {
+        if !row::has_references(keyspace, &stored) {
+            return Ok(stored);
+        }
+        let row = row::decode(&stored).ok_or_else(|| ledger.corrupt())?;
+        row.assemble(|reference, into| self.read(ledger, reference, into))
+    }
+
+    fn read(&self, ledger: Ledger<'_>, reference: Reference, into: &mut Vec<u8>) -> Result<()> {
+        let origin = reference.origin;
+        let (_, (record, file)) = self.files.get_prev(&origin.file).ok_or_else(|| ledger.corrupt())?;
+        let offset = if record.number == origin.file { origin.offset } else { ledger.entry(origin)?.offset };
+        file.read(offset, reference, into)
+    }
+
+    fn records(&self) -> impl Iterator<Item = FileRecord> {
+        self.files.values().map(|(record, _)| *record)
+    }
+
+    fn insert(&mut self, first: u64, record: FileRecord, file: ValueFile) {
+        (self.next, self.bytes) = (self.next.max(record.number + 1), self.bytes + record.bytes);
+        self.files.insert(first, (record, Arc::new(file)));
+    }
+}
+
+/// Refuses a row that would be taken for a reference or for a part of the ledger.
+pub(super) fn check_unreserved(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Result<()> {
+    if ledger::has(keyspace, key) || row::has_references(keyspace, value) {
+        return Err(Error::Refused {
+            what: "a row",
+            reason: "it starts with bytes that the store reserves".to_owned(),
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,208 @@
+//! The part of a flush that concerns value files. None of it takes effect before the tables of the flush do.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::file::{FileWriter, ValueFile};
+use super::garbage::{self, Collect};
+use super::ledger::{self, Entry, Ledger};
+use super::row::{Origin, Reference, SplitRow};
+use super::{KEYSPACES, MAX_REFERENCES, Payloads, ValueFiles};
+use crate::data::Keyspace;
+use crate::data::fjall::buffer::Changes;
+use crate::{Error, Result, codec};
+
+/// A smaller payload stays in its row.
+const MIN_PAYLOAD_BYTES: usize = 16 << 10;
+/// The bytes and the number of rewrites after which a flush starts no further one.
+const REWRITTEN_BYTES: u64 = 32 << 20;
+const REWRITES: usize = 16;
+
+/// The changes that one flush makes to the value files.
+pub(crate) struct Separation<'a> {
+    ledger: Ledger<'a>,
+    values: ValueFiles,
+    /// The changed entries. Those without references are deleted.
+    entries: BTreeMap<Origin, Entry>,
+    /// The keys of the changed and of the removed files.
+    changed: BTreeSet<u64>,
+    removed: Vec<Arc<ValueFile>>,
+    writer: Option<FileWriter>,
+    /// By checksum, the payloads of the replaced rows, and those of this flush with their bytes.
+    known: HashMap<u64, (Reference, Option<Bytes>)>,
+}
+
+impl<'a> Separation<'a> {
+    pub(crate) fn new(ledger: Ledger<'a>, values: ValueFiles) -> Self {
+        let (entries, changed, removed, known) = Default::default();
+        Separation { ledger, values, entries, changed, removed, writer: None, known }
+    }
+
+    /// Releases the payloads of the rows that the changes replace, and moves their own to a new file.
+    pub(crate) fn separate(&mut self, changes: &mut [Changes; 4], payloads: Option<Payloads>) -> Result<()> {
+        if self.values.count() > 0 {
+            KEYSPACES
+                .into_iter()
+                .try_for_each(|keyspace| self.release(keyspace, &changes[keyspace.slot()]))?;
+        }
+        for (keyspace, payloads) in KEYSPACES.into_iter().filter_map(|keyspace| Some((keyspace, payloads?))) {
+            for (key, row) in &changes[keyspace.slot()].clone() {
+                if let Some(row) = row.as_ref().filter(|row| row.len() >= MIN_PAYLOAD_BYTES) {
+                    changes[keyspace.slot()]
+                        .insert(key.clone(), Some(self.split(row, payloads(keyspace, row))?));
+                }
+            }
+        }
+        if let Some((record, file)) = self.writer.take().map(FileWriter::finish).transpose()? {
+            self.values.insert(record.number, record, file);
+            self.changed.insert(record.number);
+        }
+        self.remove_unused()
+    }
+
+    /// Rewrites the files that are due, as far as `fits` finds disk space for their bytes.
+    pub(crate) fn collect(&mut self, collect: Collect, fits: impl Fn(u64) -> bool) -> Result<()> {
+        let mut rewritten = 0;
+        for _ in 0..REWRITES {
+            let records = Vec::from_iter(self.values.records());
+            let Some(range) = garbage::next_rewrite(&records, collect) else { break };
+            let bytes = records[range.clone()].iter().map(|file| file.live_bytes).sum();
+            if rewritten >= REWRITTEN_BYTES || !fits(bytes) {
+                break;
+            }
+            match self.rewrite(range) {
+                Err(Error::Full { .. }) => break,
+                result => result?,
+            }
+            rewritten += bytes;
+        }
+        Ok(())
+    }
+
+    /// Adds the rows of the ledger to the changes.
+    pub(crate) fn record(&self, changes: &mut [Changes; 4]) {
+        let meta = &mut changes[Keyspace::Meta.slot()];
+        for (origin, entry) in &self.entries {
+            meta.insert(
+                ledger::entry_key(*origin),
+                (entry.references > 0).then(|| codec::encode(entry).into()),
+            );
+        }
+        for first in &self.changed {
+            let row = self.values.files.get(first).map(|(record, _)| codec::encode(record).into());
+            meta.insert(ledger::file_key(*first), row);
+        }
+    }
+
+    /// Returns the files after the flush, whose tables must be durable.
+    pub(crate) fn commit(self) -> ValueFiles {
+        self.removed.iter().for_each(|file| file.release());
+        self.values
+    }
+
+    fn release(&mut self, keyspace: Keyspace, changes: &Changes) -> Result<()> {
+        let ledger = self.ledger;
+        for key in changes.keys() {
+            for reference in ledger.references(keyspace, key)? {
+                let entry = self.entry(reference.origin)?;
+                entry.references = entry.references.checked_sub(1).ok_or_else(|| ledger.corrupt())?;
+                self.known.insert(reference.checksum, (reference, None));
+            }
+        }
+        Ok(())
+    }
+
+    fn split(&mut self, row: &Bytes, payloads: Vec<Range<usize>>) -> Result<Bytes> {
+        let (mut parts, mut end) = (Vec::new(), 0);
+        for range in payloads {
+            if range.len() >= MIN_PAYLOAD_BYTES && end <= range.start && range.end <= row.len() {
+                parts.push((row.slice(end..range.start), self.refer(row.slice(range.clone()))?));
+                end = range.end;
+            }
+        }
+        Ok(if parts.is_empty() { row.clone() } else { SplitRow { parts, rest: row.slice(end..) }.encode() })
+    }
+
+    /// Adds a reference to a payload, which is written unless it is known.
+    fn refer(&mut self, payload: Bytes) -> Result<Reference> {
+        let checksum = xxh3_64(&payload);
+        // The checksum is not cryptographic, and a file may be damaged, so the bytes decide.
+        let same = self.known.get(&checksum).filter(|(reference, bytes)| match bytes {
+            Some(bytes) => *bytes == payload,
+            None => {
+                let mut stored = Vec::new();
+                self.values.read(self.ledger, *reference, &mut stored).is_ok() && stored == payload
+            }
+        });
+        if let Some(&(reference, _)) = same
+            && let entry @ Entry { references: ..MAX_REFERENCES, .. } = self.entry(reference.origin)?
+        {
+            entry.references += 1;
+            return Ok(reference);
+        }
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            none => none.insert(FileWriter::create(&self.ledger.trees.path, self.values.next)?),
+        };
+        let reference @ Reference { origin, stored_bytes, .. } = writer.add(&payload, checksum)?;
+        self.entries.insert(origin, Entry { references: 1, offset: origin.offset, stored_bytes });
+        self.known.insert(checksum, (reference, Some(payload)));
+        Ok(reference)
+    }
+
+    fn entry(&mut self, origin: Origin) -> Result<&mut Entry> {
+        Ok(match self.entries.entry(origin) {
+            btree_map::Entry::Occupied(changed) => changed.into_mut(),
+            btree_map::Entry::Vacant(unchanged) => unchanged.insert(self.ledger.entry(origin)?),
+        })
+    }
+
+    fn remove_unused(&mut self) -> Result<()> {
+        let ledger = self.ledger;
+        for (origin, entry) in self.entries.clone().into_iter().filter(|(_, entry)| entry.references == 0) {
+            let (&first, _) = self.values.files.get_prev(&origin.file).ok_or_else(|| ledger.corrupt())?;
+            let live_bytes = &mut self.values.files[&first].0.live_bytes;
+            *live_bytes =
+                live_bytes.checked_sub(entry.stored_bytes.into()).ok_or_else(|| ledger.corrupt())?;
+            self.changed.insert(first);
+            if *live_bytes == 0 {
+                self.remove(first);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the files at these positions by one. Changes nothing if it fails.
+    fn rewrite(&mut self, positions: Range<usize>) -> Result<()> {
+        let keys = self.values.files.keys().copied().chain([u64::MAX]);
+        let bounds = Vec::from_iter(keys.skip(positions.start).take(positions.len() + 1));
+        let mut writer = FileWriter::create(&self.ledger.trees.path, self.values.next)?;
+        let mut moved = Vec::new();
+        for pair in bounds.windows(2) {
+            let origins = Origin { file: pair[0], offset: 0 }..Origin { file: pair[1], offset: 0 };
+            let mut entries = self.ledger.entries(&origins)?;
+            entries.extend(self.entries.range(origins));
+            for (origin, entry) in entries.into_iter().filter(|(_, entry)| entry.references > 0) {
+                let offset = writer.copy(&self.values.files[&pair[0]].1, entry.offset, entry.stored_bytes)?;
+                moved.push((origin, Entry { offset, ..entry }));
+            }
+        }
+        let (record, file) = writer.finish()?;
+        self.entries.extend(moved);
+        bounds[..positions.len()].iter().for_each(|first| self.remove(*first));
+        self.values.insert(bounds[0], record, file);
+        Ok(())
+    }
+
+    fn remove(&mut self, first: u64) {
+        if let Some((record, file)) = self.values.files.remove(&first) {
+            self.values.bytes -= record.bytes;
+            self.changed.insert(first);
+            self.removed.push(file);
+        }
+    }
+}
