@@ -1,6 +1,7 @@
 //! Damage in the files of a single node, which has no other replica to repair them from.
 
 mod flipped_bits;
+mod large_values;
 mod missing_files;
 
 use std::collections::BTreeMap;
