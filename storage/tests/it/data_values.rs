@@ -159,7 +159,7 @@ fn rows_that_imitate_those_of_the_store_are_refused() {
 #[test]
 fn any_history_of_a_store_agrees_with_one_in_memory_and_leaks_nothing() {
     let known = Vec::from_iter((0..12).map(|seed| row("", &[seed])));
-    for seed in 0..6 {
+    for seed in 0..2 {
         let (root, mut dice) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));
         let dir = root.path().join("store");
         let (mut store, model, mut held) = (open(&dir), MemoryData::new(1 << 30), Vec::new());

@@ -143,7 +143,7 @@ pub(super) struct KeptPast {
     pub(super) since: u64,
     /// The oldest revision to which a retained change refers.
     pub(super) needed: Option<u64>,
-    /// The oldest revision that an undo reverts. See [`Upkeep::HoldPast`](crate::state::Upkeep::HoldPast).
+    /// The latest revision at which the period of an undo starts. See [`Upkeep::HoldPast`](crate::state::Upkeep::HoldPast).
     pub(super) held: Option<u64>,
 }
 
@@ -187,6 +187,11 @@ impl Bounds {
     /// Returns the revision below which rows are to be removed.
     pub(super) fn gone(&self) -> u64 {
         self.start.min(self.end).min(self.past.and_then(|past| past.needed).unwrap_or(u64::MAX))
+    }
+
+    /// Returns whether the history has the period of an undo, and the space to keep it.
+    pub(super) fn is_held(&self) -> bool {
+        self.past.is_some_and(|past| past.rule.copies && past.held >= Some(self.start))
     }
 
     /// Makes the states up to a time unreadable.

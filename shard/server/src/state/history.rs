@@ -179,14 +179,14 @@ impl History {
             None => counters.log_time.saturating_sub(ntp64_ms(retain.age_ms)),
         };
         let bounds = &mut counters.history;
-        let held = self.held_start(bounds, end, retain);
-        let mut start = bounds.start.max(end.saturating_sub(retain.count).min(held));
+        let factor = if bounds.is_held() { HELD_FACTOR } else { 1 };
+        let [most_bytes, most_changes] =
+            [retain.bytes, retain.count].map(|limit| limit.saturating_mul(factor));
+        let mut start = bounds.start.max(end.saturating_sub(most_changes));
         while let Some(oldest) = self.blocks.front().copied() {
             let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
             // The newest change is kept regardless of its size.
-            let is_heavy = bytes > retain.bytes
-                && oldest.end <= held
-                && (self.blocks.len() > 1 || bounds.open.is_some());
+            let is_heavy = bytes > most_bytes && (self.blocks.len() > 1 || bounds.open.is_some());
             if oldest.end > start && oldest.last_time >= cutoff && !is_heavy {
                 break;
             }
@@ -206,19 +206,6 @@ impl History {
         }
         bounds.start = start;
         self.references.release(bounds, retain);
-    }
-
-    /// Returns the revision from which only their age drops changes. Ends a hold that has reached its limit.
-    fn held_start(&self, bounds: &mut Bounds, end: u64, retain: &Retain) -> u64 {
-        let Some(past) = &mut bounds.past else { return u64::MAX };
-        let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
-        let fits = bytes / HELD_FACTOR <= retain.bytes && (end - bounds.start) / HELD_FACTOR <= retain.count;
-        past.held = past.held.filter(|held| fits && past.rule.copies && *held >= bounds.start);
-        past.held.map_or(u64::MAX, |held| {
-            // Cutting a block would make all its states unreadable.
-            let block = self.blocks.get(self.blocks.partition_point(|block| block.end <= held));
-            block.or(bounds.open.as_ref()).map_or(held, |block| block.first.min(held))
-        })
     }
 
     fn pop(&mut self, batch: &mut WriteBatch) {

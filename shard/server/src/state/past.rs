@@ -98,7 +98,7 @@ impl ObjectView {
     pub fn hold(&self, time: u64) -> Result<Option<Upkeep>> {
         let Some(past) = read_counters(self.healthy()?)?.history.past else { return Ok(None) };
         let first = self.first_revision_from(time)?;
-        let is_needed = past.rule.copies && past.held != Some(first) && first <= self.revision();
+        let is_needed = past.rule.copies && past.held < Some(first) && first <= self.revision();
         Ok((is_needed && time >= self.earliest()?).then_some(Upkeep::HoldPast(first)))
     }
 

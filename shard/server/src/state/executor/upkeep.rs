@@ -41,9 +41,8 @@ impl Executor<'_, '_> {
             Upkeep::BeginEra(era) => crate::state::era::begin(self.overlay, era, self.counters.commit_time)?,
             Upkeep::KeepPast(rule) => self.keep_past(rule),
             Upkeep::HoldPast(revision) => {
-                let history = &mut self.counters.history;
-                if let Some(past) = history.past.as_mut().filter(|_| revision >= history.start) {
-                    past.held = Some(revision);
+                if let Some(past) = &mut self.counters.history.past {
+                    past.held = past.held.max(Some(revision));
                 }
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
