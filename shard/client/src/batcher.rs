@@ -1,7 +1,7 @@
 //! Gathers concurrent requests for one node into batches.
 //!
 //! A request is sent at once, as an ordinary query, unless several are already in flight for its node. Further
-//! requests wait for those, but only briefly in case the link is long, and are then sent together. The callers drive
+//! requests wait until the [`Depth`] admits them, but only briefly, and are then sent together. The callers drive
 //! their batch themselves, so there is no background task, and a batch is abandoned with its last caller.
 //!
 //! Callers that get their replies together send their next requests together. So a batch that is due first lets the
@@ -10,19 +10,23 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::pace::Depth;
 use odgm_shard_protocol::protocol::batch::Request;
 use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::session::Reply;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-/// Maximum time for which a request waits for others.
-const MAX_DELAY: Duration = Duration::from_millis(10);
+/// How long a request waits for others: the time that those in flight may need on a busy node, within bounds.
+const DELAY_PER_REQUEST: Duration = Duration::from_micros(250);
+const MIN_DELAY: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_millis(40);
 /// Number of requests that may be in flight without delaying the next batch.
 const LONE_REQUESTS: usize = 2;
 /// Number of requests and of bytes at which a batch is sent.
@@ -78,6 +82,7 @@ struct Lane(Mutex<LaneState>);
 struct LaneState {
     /// The number of requests in flight.
     in_flight: usize,
+    depth: Depth,
     /// Whether the last batch had more than [`LONE_REQUESTS`], and has not failed.
     is_busy: bool,
     /// The batch that accepts further requests.
@@ -102,6 +107,7 @@ struct Gathered {
 /// Counts requests as in flight until it is dropped.
 pub(super) struct InFlight {
     lane: Arc<Lane>,
+    since: Instant,
     requests: usize,
 }
 
@@ -125,7 +131,7 @@ impl Batcher {
                 || state.suspended_until.is_some_and(|end| Instant::now() < end) =>
             {
                 state.in_flight += 1;
-                return Turn::Alone(InFlight { lane: lane.clone(), requests: 1 });
+                return Turn::Alone(InFlight { lane: lane.clone(), since: Instant::now(), requests: 1 });
             }
             None => {
                 let gathered = Arc::<Gathered>::default();
@@ -170,7 +176,8 @@ impl Lane {
         gathered: Arc<Gathered>,
         send: impl FnOnce(Vec<Request>) -> F,
     ) -> Arc<Outcome> {
-        let _ = tokio::time::timeout(MAX_DELAY, gathered.complete()).await;
+        let delay = DELAY_PER_REQUEST.mul_f64(self.lock().in_flight as f64).clamp(MIN_DELAY, MAX_DELAY);
+        let _ = tokio::time::timeout(delay, gathered.complete()).await;
         let requests = {
             let mut state = self.lock();
             state.open.take_if(|open| Arc::ptr_eq(&open.gathered, &gathered));
@@ -179,7 +186,7 @@ impl Lane {
             state.is_busy = requests.len() > LONE_REQUESTS;
             requests
         };
-        let _in_flight = InFlight { lane: self.clone(), requests: requests.len() };
+        let _in_flight = InFlight { lane: self.clone(), since: Instant::now(), requests: requests.len() };
         let outcome = send(requests).await;
         // A router may also drop batches, because its access rules cover only the keys of objects.
         if matches!(outcome, Outcome::Unsupported | Outcome::Unknown) {
@@ -207,9 +214,10 @@ impl Gathered {
 
 impl LaneState {
     fn send_if_due(&self) {
-        if let Some(open) =
-            self.open.as_ref().filter(|open| open.requests.min(LONE_REQUESTS) >= self.in_flight)
-        {
+        if let Some(open) = self.open.as_ref().filter(|open| {
+            open.requests.min(LONE_REQUESTS) >= self.in_flight
+                || self.depth.admits(open.requests, self.in_flight)
+        }) {
             open.gathered.is_due.notify_one();
         }
     }
@@ -217,7 +225,8 @@ impl LaneState {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let mut state = self.lane.lock();
+        let state = &mut *self.lane.lock();
+        state.depth.completed(self.since.elapsed(), state.in_flight);
         state.in_flight -= self.requests;
         state.send_if_due();
     }

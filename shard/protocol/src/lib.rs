@@ -4,6 +4,8 @@
 
 pub mod model;
 pub mod object;
+#[doc(hidden)]
+pub mod pace;
 pub mod protocol;
 pub mod quantity;
 pub mod text;

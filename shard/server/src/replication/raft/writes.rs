@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_protocol::object::NodeId;
+use odgm_shard_protocol::pace::Depth;
 use odgm_transport::timer::BoxFuture;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::OneshotResponder;
@@ -42,21 +43,16 @@ const CLOCKS_INTERVAL: Duration = Duration::from_millis(2);
 /// is unknown.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(200);
 
-/// Commit time from which the round trip limits a group more than the cost of its entries does.
-const LONG_ROUND_TRIP: Duration = Duration::from_millis(5);
 /// Size of an entry beyond which a larger one saves little.
 const LARGE_ENTRY_BYTES: u64 = 64 << 10;
 
-/// Decides when to propose the queued commands. A log entry costs about the same regardless of its size, so
-/// under load a few large entries are better than many small ones. A batch is proposed concurrently with
-/// others only once it has as many commands as are in flight (group commit, like PostgreSQL's
-/// commit_siblings), and only if it is large or the round trip is long. One or two clients never wait.
+/// Decides when to propose the queued commands. Beyond what the [`Depth`] admits, a large batch overlaps with others
+/// once it has as many commands as are in flight. One or two clients never wait.
 #[derive(Debug, Default)]
 struct Pace {
     /// The recent number of concurrently in-flight commands.
     usual: usize,
-    /// The shortest of the recent commit times.
-    round_trip: Option<Duration>,
+    depth: Depth,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -72,19 +68,12 @@ impl Pace {
     fn decide(&self, waiting: usize, in_flight: usize, is_large: impl FnOnce() -> bool) -> Decision {
         match (waiting, in_flight) {
             (0, _) => Decision::Wait,
-            (_, 0) if waiting * 2 >= self.usual => Decision::Propose,
-            (_, 0) => Decision::Linger,
+            (_, 0) if waiting * 2 < self.usual && self.depth.batches() == 1 => Decision::Linger,
+            _ if self.depth.admits(waiting, in_flight) => Decision::Propose,
             _ if waiting < in_flight => Decision::Wait,
-            _ if self.usual <= 2 || self.round_trip >= Some(LONG_ROUND_TRIP) || is_large() => {
-                Decision::Propose
-            }
+            _ if self.usual <= 2 || is_large() => Decision::Propose,
             _ => Decision::Wait,
         }
-    }
-
-    /// Records how long a batch took. Load delays many batches, and a long link delays all.
-    fn completed(&mut self, took: Duration) {
-        self.round_trip = Some(self.round_trip.map_or(took, |known| took.min(known + LONG_ROUND_TRIP / 32)));
     }
 
     /// Records a proposed batch, given the number of commands now in flight.
@@ -122,7 +111,7 @@ pub(crate) async fn propose<R: Runtime>(
     while open || !waiting.is_empty() || !batches.is_empty() {
         waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
         let decision = match pace.decide(waiting.len(), in_flight, || is_large(&waiting)) {
-            _ if batches.len() >= options.batches_inflight => Decision::Wait,
+            _ if batches.len() >= options.batches_inflight.min(pace.depth.batches() + 1) => Decision::Wait,
             _ if !open && !waiting.is_empty() => Decision::Propose,
             decision => decision,
         };
@@ -170,8 +159,8 @@ pub(crate) async fn propose<R: Runtime>(
             Event::Command(None) => open = false,
             Event::Done(done) => {
                 if let Some((waiters, _, took)) = &done {
+                    pace.depth.completed(*took, in_flight);
                     in_flight -= waiters.len();
-                    pace.completed(*took);
                 }
                 answer(done);
             }
@@ -347,10 +336,10 @@ mod tests {
     fn small_entries_overlap_only_while_the_round_trip_is_long() {
         let mut pace = Pace::default();
         pace.proposed(16);
-        pace.completed(Duration::from_millis(1));
-        pace.completed(Duration::from_millis(50));
+        pace.depth.completed(Duration::from_millis(1), 16);
+        pace.depth.completed(Duration::from_millis(50), 16);
         assert_eq!(pace.decide(8, 8, || false), Decision::Wait);
-        (0..32).for_each(|_| pace.completed(Duration::from_millis(50)));
+        (0..32).for_each(|_| pace.depth.completed(Duration::from_millis(50), 16));
         assert_eq!(pace.decide(8, 8, || false), Decision::Propose);
     }
 

@@ -6,7 +6,8 @@
 //! - A new commit index. openraft announces each one with an empty append, which costs as much as an append with
 //!   entries, and a follower applies entries more cheaply in batches.
 //! - The entries for a spare follower, which is one whose last reply arrived after the commit. As soon as one of its
-//!   replies is needed for a majority, it is no longer spare.
+//!   replies is needed for a majority, it is no longer spare. A follower with a slow disk is never spare, because
+//!   its sync may be the next to start.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt};
+use odgm_shard_protocol::pace::Depth;
 use odgm_transport::timer::BoxFuture;
 use openraft::alias::LogIdOf;
 use openraft::errors::RPCError;
@@ -54,6 +56,7 @@ pub(crate) struct PipelineOptions<R: Runtime> {
 /// An append that is awaiting its reply.
 struct Waiting<R: Runtime> {
     sent: Sent<R>,
+    since: R::Instant,
     /// Whether the append has no entries.
     is_empty: bool,
 }
@@ -83,6 +86,7 @@ pub(crate) struct Pipeline<R: Runtime, S, T> {
     known: Option<KnownCommit<R>>,
     committed: Committed,
     is_spare: bool,
+    depth: Depth,
 }
 
 enum Event<R: Runtime> {
@@ -109,6 +113,7 @@ where
             known: None,
             committed,
             is_spare: false,
+            depth: Depth::default(),
         }
     }
 
@@ -133,7 +138,9 @@ where
                     if let Ok(Ok(Some(matched))) = &answer
                         && !done.is_empty
                     {
-                        self.is_spare = (self.committed)() >= Some(matched.index);
+                        self.depth.completed(done.since.elapsed(), self.waiting.len());
+                        self.is_spare =
+                            self.depth.batches() == 1 && (self.committed)() >= Some(matched.index);
                         self.release_if_urgent();
                     }
                     return Some(answer);
@@ -216,7 +223,7 @@ where
         let is_empty = request.entries.is_empty();
         let sent = (self.transmit)(request);
         self.bytes += sent.bytes;
-        self.waiting.push_back(Waiting { sent, is_empty });
+        self.waiting.push_back(Waiting { sent, since: R::Instant::now(), is_empty });
     }
 }
 

@@ -243,3 +243,18 @@ async fn stream_ends_when_its_next_entries_were_purged() {
     assert_eq!(index(pipeline.next().await), 5);
     assert!(pipeline.next().await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_a_slow_disk_is_not_spare() {
+    let follower = Follower::default();
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
+    input.send(append(COMMITTED - 1, 1)).unwrap();
+    stir(&mut pipeline).await;
+    tokio::time::advance(Duration::from_millis(6)).await;
+    let (.., reply) = follower.0.lock().unwrap().pop_front().unwrap();
+    reply.send(matched(COMMITTED)).unwrap();
+    assert_eq!(index(pipeline.next().await), COMMITTED);
+    input.send(append(COMMITTED, 1)).unwrap();
+    stir(&mut pipeline).await;
+    assert_eq!(follower.has(), [1]);
+}
