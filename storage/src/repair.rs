@@ -17,7 +17,7 @@ pub(crate) fn one_byte(bytes: &mut [u8], is_sound: impl Fn(&[u8]) -> bool) -> bo
 }
 
 /// The largest input in which a flipped bit is searched. Each candidate costs a checksum, so this takes about a second.
-const SEARCH_BYTES: usize = 32 << 10;
+pub(crate) const SEARCH_BYTES: usize = 32 << 10;
 
 /// Corrects the single bit that makes `bytes` invalid; returns `false` if there is no such bit, or too many bytes.
 pub(crate) fn one_bit(bytes: &mut [u8], mut is_sound: impl FnMut(&[u8]) -> bool) -> bool {

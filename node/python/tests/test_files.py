@@ -308,7 +308,10 @@ def test_a_download_from_a_mirror_keeps_the_version_that_the_source_has_removed(
         if done == CHUNK and source.count(chunk_key("map", 3)):
             source.put_file("map", make(tmp_path / "new", 4))
             source.delete(chunk_key("map", 3))
+            for number in range(20):
+                source.put_file(f"other{number}", tmp_path / "new")
             node.run("mirror", name, "--to", "site", "--once")
+            assert all(holds(target, f"other{number}", tmp_path / "new") for number in range(20))
 
     target.get_file("map", copy := tmp_path / "copy", progress=replace)
     assert not target.count(chunk_key("map", 3))

@@ -47,23 +47,30 @@ fn flush(store: &FjallData, changes: impl IntoIterator<Item = (Keyspace, u64, Op
     store.flush().unwrap();
 }
 
+/// Rounds the sizes down, which omits the short list at the end of a file.
 fn files(dir: &Path) -> BTreeMap<PathBuf, usize> {
     let files =
         dir.read_dir().unwrap().flat_map(|generation| generation.unwrap().path().join("values").read_dir());
     files
         .flatten()
         .flatten()
-        .filter_map(|file| Some((file.path(), file.metadata().ok()?.len() as usize)))
+        .filter_map(|file| Some((file.path(), file.metadata().ok()?.len() as usize / 1000 * 1000)))
         .collect()
 }
 
 /// The thread of the write buffers may be the last to hold a released file.
 fn await_bytes(dir: &Path, bytes: usize) {
     let start = std::time::Instant::now();
-    while files(dir).values().sum::<usize>() != bytes {
+    while files(dir).values().sum::<usize>() != bytes || (bytes == 0 && !files(dir).is_empty()) {
         assert!(start.elapsed().as_secs() < 20, "expected {bytes}: {:?}", files(dir));
         std::thread::yield_now();
     }
+}
+
+fn damage(file: &Path) {
+    let mut bytes = std::fs::read(file).unwrap();
+    bytes[..100].fill(0);
+    std::fs::write(file, bytes).unwrap();
 }
 
 fn export(view: &dyn DataView) -> Vec<u8> {
@@ -128,7 +135,7 @@ fn damage_is_reported_with_its_file_and_a_leftover_is_removed() {
     let (file, _) = files(dir.path()).pop_first().unwrap();
     let is_reported = |error| matches!(error, Error::Corrupt { path, .. } if path == file);
     std::fs::write(file.with_file_name("1"), "of an interrupted flush").unwrap();
-    std::fs::write(&file, row("", &[3, 2])).unwrap();
+    damage(&file);
     let store = open(dir.path());
     assert_eq!(files(dir.path()).len(), 1);
     assert!(is_reported(store.view().get(Keyspace::Data, b"1").unwrap_err()));
@@ -206,4 +213,26 @@ fn any_history_of_a_store_agrees_with_one_in_memory_and_leaks_nothing() {
         );
         await_bytes(&dir, 0);
     }
+}
+
+#[test]
+fn a_rewrite_does_not_hide_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    flush(&store, (1..=5).map(|key| (Keyspace::Data, key, Some(row("", &[key])))));
+    flush(&store, [(Keyspace::Data, 5, None)]);
+    damage(&files(dir.path()).pop_first().unwrap().0);
+    assert!(matches!(store.compact(), Err(Error::Corrupt { .. })));
+}
+
+#[test]
+fn a_single_delete_gives_its_file_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    flush(&store, [(Keyspace::Data, 1, Some(row("", &[1])))]);
+    store
+        .write(WriteBatch { operations: vec![(Keyspace::Data, "1".into(), None)] }, Durability::Later)
+        .unwrap();
+    store.give_back().unwrap();
+    await_bytes(dir.path(), 0);
 }

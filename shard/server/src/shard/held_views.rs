@@ -106,20 +106,19 @@ impl HeldViews {
     }
 
     /// Returns the view of a download and extends its time. The present one replaces it while the file is unchanged.
-    pub(super) fn download(
-        &self,
-        download: Download,
-        present: ObjectView,
-        is_unchanged: bool,
-        now: Duration,
-    ) -> Arc<ObjectView> {
+    pub(super) fn download(&self, download: Download, present: ObjectView, now: Duration) -> Arc<ObjectView> {
         let Some(_accepting) = &*self.views.lock().unpoisoned() else { return Arc::new(present) };
         let mut downloads = self.downloads.lock().unpoisoned();
         let held = downloads.extract_if(.., |(_, other, _)| *other == download).next();
-        let view = held.filter(|_| !is_unchanged).map_or_else(|| Arc::new(present), |(.., view)| view);
+        let is_unchanged = |(file, revision): &Download| {
+            present.head(file).is_ok_and(|head| head.is_some_and(|head| head.revision == *revision))
+        };
         if downloads.len() == MAX_DOWNLOADS {
-            downloads.remove(0);
+            let least_needed = downloads.iter().position(|(_, other, _)| is_unchanged(other));
+            downloads.remove(least_needed.unwrap_or(0));
         }
+        let held = held.filter(|_| !is_unchanged(&download));
+        let view = held.map_or_else(|| Arc::new(present), |(.., view)| view);
         downloads.push((now + IDLE, download, view.clone()));
         view
     }

@@ -36,9 +36,7 @@ impl<R: Runtime> RequestHandler<R> {
         if !view.belongs_to_mirror(&key.object)? {
             return Ok(found);
         }
-        let present = self.state.view();
-        let is_unchanged = present.head(&key.object)?.is_some_and(|head| head.revision == started_at);
-        let held = self.views.download((key.object.clone(), started_at), present, is_unchanged, R::uptime());
+        let held = self.views.download((key.object.clone(), started_at), self.state.view(), R::uptime());
         if found.is_some() { Ok(found) } else { held.get(key) }
     }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use fjall::Snapshot;
 use imbl::OrdMap;
 
-use super::values::ValueFiles;
 use super::values::ledger::Ledger;
+use super::values::{KEYSPACES, ValueFiles};
 use super::workarounds::trees::Trees;
 use crate::Result;
 use crate::data::{Keyspace, WriteBatch};
@@ -75,6 +75,13 @@ impl State {
     /// Returns the change of a key that overrides the snapshot.
     pub(super) fn change(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Option<Bytes>> {
         self.changes(keyspace).rev().find_map(|changes| changes.get(key))
+    }
+
+    /// Returns whether a flush may remove value files, because there are deletes.
+    pub(super) fn may_release_values(&self) -> bool {
+        let mut rows =
+            KEYSPACES.into_iter().flat_map(|keyspace| self.active.changes[keyspace.slot()].values());
+        self.values.count() > 0 && rows.any(Option::is_none)
     }
 
     fn renew_snapshot(&mut self, trees: &Trees) -> Arc<Snapshot> {

@@ -1,7 +1,7 @@
 //! Reads the rows of a store that Fjall cannot open or scan, and finds the key ranges that it has lost.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -39,7 +39,7 @@ pub(crate) fn read(
     let closed = pointer::read_closed(store).ok().flatten().filter(|(closed, _)| *closed == number);
     let (journaled, lacks_batches) = table_files::journaled(&database, closed.map(|(_, end)| end))?;
     let mut holes = Vec::from_iter(lacks_batches.then(|| Hole::everything(Keyspace::Data)));
-    let mut values = DamagedValues { database: &database, ledger: BTreeMap::new() };
+    let mut values = DamagedValues::open(&database)?;
     read_tree(&database, Keyspace::Meta, Vec::new(), &mut |key, row| {
         values.ledger.extend(ledger::has(Keyspace::Meta, &key).then_some((key, row)));
         Ok(())

@@ -273,7 +273,8 @@ impl ApplicationDataStorage for FjallData {
         // A flush frees the journal, unless that is the caller's log.
         let has_journal = generation.writes().has_log() || !generation.writes().has_left_legacy();
         let journaled = generation.state().active.written_bytes + generation.db().trees().memtable_bytes();
-        if has_journal && journaled >= IDLE_REPLAY_BYTES { self.flush() } else { Ok(()) }
+        let frees_values = generation.state().may_release_values();
+        if frees_values || (has_journal && journaled >= IDLE_REPLAY_BYTES) { self.flush() } else { Ok(()) }
     }
 
     fn close(&self) -> Result<()> {

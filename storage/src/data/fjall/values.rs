@@ -32,7 +32,7 @@ use crate::{Error, Result};
 /// The directory of the files, in that of their database.
 pub(super) const DIR: &str = "values";
 /// The keyspaces whose rows may have references.
-const KEYSPACES: [Keyspace; 2] = [Keyspace::Data, Keyspace::History];
+pub(super) const KEYSPACES: [Keyspace; 2] = [Keyspace::Data, Keyspace::History];
 
 /// The most rows that share a payload: a value, its change, and the change that has replaced it. An import shares none,
 /// so it may take this many times the space of its source.
@@ -59,7 +59,7 @@ impl ValueFiles {
         let mut opened = ValueFiles::default();
         for (first, record) in ledger.files()? {
             let file = ValueFile::new(&ledger.trees.path, record.number);
-            file.check_size(record.bytes)?;
+            file.check_size(record.bytes + record.list_bytes)?;
             opened.insert(first, record, file);
         }
         Ok(opened)
@@ -81,10 +81,10 @@ impl ValueFiles {
 
     /// Returns the files by their paths in the database.
     pub(super) fn described(&self) -> impl Iterator<Item = CheckpointFile> {
-        self.records().map(|FileRecord { number, bytes, xxh3, .. }| CheckpointFile {
-            path: format!("{DIR}/{number}"),
-            bytes,
-            xxh3,
+        self.records().map(|it| CheckpointFile {
+            path: format!("{DIR}/{}", it.number),
+            bytes: it.bytes + it.list_bytes,
+            xxh3: it.xxh3,
         })
     }
 

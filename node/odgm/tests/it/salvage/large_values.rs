@@ -1,5 +1,7 @@
 //! Damage in a value file costs only the objects whose payloads it hits.
 
+use std::path::PathBuf;
+
 use odgm_harness::{Node, odgm};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -8,7 +10,7 @@ use rand::rngs::StdRng;
 use super::{Objects, files, overwrite, read, repair, settle, write};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_payload_costs_one_object_also_after_its_file_was_rewritten() {
+async fn a_damaged_payload_costs_one_object_even_in_a_rewritten_file_without_its_ledger() {
     let mut node =
         Node::start_with(None, &["collections=[{name: c, partitions: 1, events: {enabled: false}}]"]);
     let (client, mut random, mut expected) = (node.client().await, StdRng::seed_from_u64(1), Objects::new());
@@ -27,6 +29,15 @@ async fn a_damaged_payload_costs_one_object_also_after_its_file_was_rewritten() 
     assert_eq!(doctor(), Some(0));
     overwrite(&node, &expected.remove("tile12").unwrap());
     assert_eq!(doctor(), Some(1));
+    let is_ledger = |file: &&PathBuf| {
+        file.parent().unwrap().ends_with("keyspaces/4/tables")
+            && file.ancestors().nth(4).unwrap().join("values").exists()
+    };
+    for table in files(node.data_dir()).iter().filter(is_ledger) {
+        let mut bytes = std::fs::read(table).unwrap();
+        bytes[50..100].fill(0xaa);
+        std::fs::write(table, bytes).unwrap();
+    }
     let lost = repair(&node)["lost"].to_string();
     assert!(lost.contains("tile12"), "{lost}");
     node.restart();

@@ -1,4 +1,5 @@
-//! One value file: payloads back to back, written once.
+//! One value file: payloads back to back, written once. It ends with a list of the payloads that have their origin in
+//! another file, by which a salvage finds them without the ledger.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -6,16 +7,20 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Buf;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::DIR;
 use super::ledger::FileRecord;
 use super::row::{Origin, Reference};
 use crate::disk::dirs::{create_dir, sync_dir};
+use crate::disk::lenient::read_range;
 use crate::{Error, Result};
 
 /// The size from which a writer passes its bytes to the file system.
 const WRITE_BYTES: usize = 512 << 10;
+/// The size of an item of the list: an origin and an offset.
+const ITEM_BYTES: usize = 24;
 
 /// A file is opened for each read, because a node may have more of them than descriptors.
 pub(super) struct ValueFile {
@@ -43,6 +48,18 @@ impl ValueFile {
         let start = into.len();
         self.read_stored(offset, reference.stored_bytes, into)?;
         if unpack(reference, into, start) { Ok(()) } else { Err(self.corrupt(offset, "checksum mismatch")) }
+    }
+
+    /// Returns the origins and offsets in the list, which may be damaged.
+    pub(super) fn moved(&self) -> Result<Vec<(Origin, u64)>> {
+        let size = std::fs::metadata(&self.path).map_err(|error| Error::io("read", &self.path, error))?.len();
+        let end = size.saturating_sub(8);
+        let bytes = read_range(&self.path, end, 8)?.as_slice().try_get_u64_le().unwrap_or(0);
+        let Some(start) = end.checked_sub(bytes) else { return Ok(Vec::new()) };
+        let item = |mut item: &[u8]| {
+            (Origin { file: item.get_u64_le(), offset: item.get_u64_le() }, item.get_u64_le())
+        };
+        Ok(read_range(&self.path, start, bytes as usize)?.chunks_exact(ITEM_BYTES).map(item).collect())
     }
 
     fn read_stored(&self, offset: u64, bytes: u32, into: &mut Vec<u8>) -> Result<()> {
@@ -97,6 +114,7 @@ pub(super) struct FileWriter {
     end: Origin,
     pending: Vec<u8>,
     packed: Vec<u8>,
+    list: Vec<u8>,
     hasher: Xxh3Default,
 }
 
@@ -114,6 +132,7 @@ impl FileWriter {
             end,
             pending: Vec::new(),
             packed: Vec::new(),
+            list: Vec::new(),
             hasher: Xxh3Default::new(),
         })
     }
@@ -130,20 +149,41 @@ impl FileWriter {
         Ok(Reference { origin: self.advance(stored_bytes)?, stored_bytes, bytes, checksum })
     }
 
-    /// Appends a payload of another file, and returns its new offset.
-    pub(super) fn copy(&mut self, from: &ValueFile, offset: u64, stored_bytes: u32) -> Result<u64> {
-        from.read_stored(offset, stored_bytes, &mut self.pending)?;
-        Ok(self.advance(stored_bytes)?.offset)
+    /// Appends a verified payload of another file, and returns its new offset.
+    pub(super) fn copy(&mut self, from: &ValueFile, offset: u64, reference: Reference) -> Result<u64> {
+        self.packed.clear();
+        from.read_stored(offset, reference.stored_bytes, &mut self.packed)?;
+        self.pending.extend_from_slice(&self.packed);
+        if !unpack(reference, &mut self.packed, 0) {
+            return Err(from.corrupt(offset, "checksum mismatch"));
+        }
+        self.list.extend(
+            [reference.origin.file, reference.origin.offset, self.end.offset]
+                .into_iter()
+                .flat_map(u64::to_le_bytes),
+        );
+        Ok(self.advance(reference.stored_bytes)?.offset)
     }
 
     /// Makes the file and its name durable.
     pub(super) fn finish(mut self) -> Result<(FileRecord, ValueFile)> {
+        self.list.extend((self.list.len() as u64).to_le_bytes());
+        self.pending.extend_from_slice(&self.list);
         self.write_pending()?;
         self.file.sync_all().map_err(|error| Error::io("fsync", &self.handle.path, error))?;
         self.handle.path.ancestors().skip(1).take(2).try_for_each(sync_dir)?;
         *self.handle.is_released.get_mut() = false;
         let Origin { file: number, offset: bytes } = self.end;
-        Ok((FileRecord { number, bytes, live_bytes: bytes, xxh3: self.hasher.digest128() }, self.handle))
+        Ok((
+            FileRecord {
+                number,
+                bytes,
+                list_bytes: self.list.len() as u64,
+                live_bytes: bytes,
+                xxh3: self.hasher.digest128(),
+            },
+            self.handle,
+        ))
     }
 
     fn advance(&mut self, bytes: u32) -> Result<Origin> {

@@ -148,8 +148,8 @@ impl<'a> Separation<'a> {
             Some(writer) => writer,
             none => none.insert(FileWriter::create(&self.ledger.trees.path, self.values.next)?),
         };
-        let reference @ Reference { origin, stored_bytes, .. } = writer.add(&payload, checksum)?;
-        self.entries.insert(origin, Entry { references: 1, offset: origin.offset, stored_bytes });
+        let reference @ Reference { origin, .. } = writer.add(&payload, checksum)?;
+        self.entries.insert(origin, Entry { references: 1, offset: origin.offset, reference });
         self.known.insert(checksum, (reference, Some(payload)));
         Ok(reference)
     }
@@ -166,8 +166,9 @@ impl<'a> Separation<'a> {
         for (origin, entry) in self.entries.clone().into_iter().filter(|(_, entry)| entry.references == 0) {
             let (&first, _) = self.values.files.get_prev(&origin.file).ok_or_else(|| ledger.corrupt())?;
             let live_bytes = &mut self.values.files[&first].0.live_bytes;
-            *live_bytes =
-                live_bytes.checked_sub(entry.stored_bytes.into()).ok_or_else(|| ledger.corrupt())?;
+            *live_bytes = live_bytes
+                .checked_sub(entry.reference.stored_bytes.into())
+                .ok_or_else(|| ledger.corrupt())?;
             self.changed.insert(first);
             if *live_bytes == 0 {
                 self.remove(first);
@@ -187,7 +188,7 @@ impl<'a> Separation<'a> {
             let mut entries = self.ledger.entries(&origins)?;
             entries.extend(self.entries.range(origins));
             for (origin, entry) in entries.into_iter().filter(|(_, entry)| entry.references > 0) {
-                let offset = writer.copy(&self.values.files[&pair[0]].1, entry.offset, entry.stored_bytes)?;
+                let offset = writer.copy(&self.values.files[&pair[0]].1, entry.offset, entry.reference)?;
                 moved.push((origin, Entry { offset, ..entry }));
             }
         }

@@ -57,7 +57,12 @@ mod tests {
         let mut dice = rand::rngs::StdRng::seed_from_u64(1);
         let (mut files, mut origins, mut rewritten) = (Vec::new(), vec![None; keys], 0);
         for number in 0..flushes {
-            files.push(FileRecord { number, bytes: puts * PAYLOAD, live_bytes: puts * PAYLOAD, xxh3: 0 });
+            files.push(FileRecord {
+                number,
+                bytes: puts * PAYLOAD,
+                live_bytes: puts * PAYLOAD,
+                ..FileRecord::default()
+            });
             for old in (0..puts).filter_map(|_| origins[dice.random_range(0..keys)].replace(number)) {
                 files.iter_mut().rfind(|file| file.number <= old).unwrap().live_bytes -= PAYLOAD;
             }

@@ -17,10 +17,13 @@ use crate::{Error, Result, codec};
 const PREFIX: &[u8] = b"\0values/";
 
 /// The row of a file.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct FileRecord {
     pub(super) number: u64,
+    /// The size of all payloads.
     pub(super) bytes: u64,
+    /// The size of the list after them.
+    pub(super) list_bytes: u64,
     /// The size of the payloads that have references.
     pub(super) live_bytes: u64,
     pub(super) xxh3: u128,
@@ -32,7 +35,7 @@ pub(super) struct Entry {
     pub(super) references: u32,
     /// The position in the file that has the payload now.
     pub(super) offset: u64,
-    pub(super) stored_bytes: u32,
+    pub(super) reference: Reference,
 }
 
 /// Returns whether a key belongs to the ledger.

@@ -1,27 +1,45 @@
-//! Resolves the rows of a damaged store. Only a payload whose file was rewritten needs the ledger.
+//! Resolves the rows of a damaged store. A payload whose file was rewritten needs the ledger or the list in that file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::Bytes;
 
+use super::DIR;
 use super::file::{ValueFile, unpack};
 use super::ledger::{self, Entry, FileRecord};
 use super::row::{self, Origin, Reference};
 use crate::data::Keyspace;
+use crate::disk::dirs::list_if_exists;
 use crate::disk::lenient::read_range;
-use crate::repair::one_bit;
+use crate::repair::{SEARCH_BYTES, one_bit};
 use crate::{Error, Result, codec};
 
 /// The value files of a damaged database.
 pub(crate) struct DamagedValues<'a> {
-    pub(crate) database: &'a Path,
+    database: &'a Path,
     /// The readable rows of the ledger.
     pub(crate) ledger: BTreeMap<Bytes, Bytes>,
+    /// The places of each payload according to the lists.
+    listed: BTreeMap<Origin, Vec<Origin>>,
 }
 
-impl DamagedValues<'_> {
+impl<'a> DamagedValues<'a> {
+    pub(crate) fn open(database: &'a Path) -> Result<Self> {
+        let (paths, mut listed) = (list_if_exists(&database.join(DIR))?, BTreeMap::<_, Vec<_>>::new());
+        for file in paths.iter().filter_map(|path| path.file_name()?.to_str()?.parse().ok()) {
+            for (origin, offset) in ValueFile::new(database, file).moved()? {
+                // A file is far smaller, so a larger offset is damaged.
+                listed
+                    .entry(origin)
+                    .or_default()
+                    .extend(u32::try_from(offset).is_ok().then_some(Origin { file, offset }));
+            }
+        }
+        Ok(DamagedValues { database, ledger: BTreeMap::new(), listed })
+    }
+
     /// Returns a row as it was written, or `None` if one of its payloads is lost.
     pub(crate) fn resolve(&self, keyspace: Keyspace, stored: Bytes) -> Result<Option<Bytes>> {
         if !row::has_references(keyspace, &stored) {
@@ -41,15 +59,15 @@ impl DamagedValues<'_> {
             into.extend_from_slice(stored);
             unpack(reference, into, start)
         };
-        for place in [origin].into_iter().chain(self.moved(origin).filter(|place| *place != origin)) {
+        let listed = self.listed.get(&origin).into_iter().flatten().copied();
+        for place in BTreeSet::from_iter(listed.chain([origin]).chain(self.moved(origin))) {
             let file = ValueFile::new(self.database, place.file);
             let mut stored = match read_range(&file.path, place.offset, reference.stored_bytes as usize) {
                 Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => continue,
                 stored => stored?,
             };
-            // Each candidate of a compressed payload would have to be unpacked.
-            let is_plain = reference.stored_bytes == reference.bytes;
-            if is_sound(&stored) || (is_plain && one_bit(&mut stored, &mut is_sound)) {
+            let is_small = reference.bytes as usize <= SEARCH_BYTES;
+            if is_sound(&stored) || (is_small && one_bit(&mut stored, &mut is_sound)) {
                 return Ok(true);
             }
         }

@@ -29,6 +29,8 @@ use crate::runtime::Runtime;
 
 /// Entries of this size are never held: they gain nothing from more batching, and the follower may be catching up.
 const LARGE_BYTES: usize = 64 << 10;
+/// The size that counts as one request in the load of a follower.
+const REQUEST_BYTES: usize = 512;
 
 /// Returns the leader's commit index.
 pub(crate) type Committed = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
@@ -138,7 +140,8 @@ where
                     if let Ok(Ok(Some(matched))) = &answer
                         && !done.is_empty
                     {
-                        self.depth.completed(done.since.elapsed(), self.waiting.len());
+                        self.depth
+                            .completed(done.since.elapsed(), (self.bytes + done.sent.bytes) / REQUEST_BYTES);
                         self.is_spare =
                             self.depth.batches() == 1 && (self.committed)() >= Some(matched.index);
                         self.release_if_urgent();
