@@ -18,21 +18,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(super) use self::file::DIR;
 use self::file::ValueFile;
 pub(super) use self::flush::Separation;
 pub(super) use self::garbage::Collect;
 use self::ledger::{FileRecord, Ledger};
+pub(super) use self::row::KEYSPACES;
 use self::row::Reference;
 use crate::data::Keyspace;
 use crate::data::checkpoint::CheckpointFile;
 use crate::disk::dirs::list_if_exists;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
-
-/// The directory of the files, in that of their database.
-pub(super) const DIR: &str = "values";
-/// The keyspaces whose rows may have references.
-pub(super) const KEYSPACES: [Keyspace; 2] = [Keyspace::Data, Keyspace::History];
 
 /// The most rows that share a payload: a value, its change, and the change that has replaced it. An import shares none,
 /// so it may take this many times the space of its source.

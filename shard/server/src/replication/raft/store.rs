@@ -8,6 +8,7 @@ pub(super) mod download;
 pub(crate) mod growth;
 pub(crate) mod log;
 pub(crate) mod pull;
+mod replica_state;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 #[cfg(test)]

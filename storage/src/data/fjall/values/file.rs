@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Buf;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use super::DIR;
 use super::ledger::FileRecord;
 use super::row::{Origin, Reference};
 use crate::disk::dirs::{create_dir, sync_dir};
 use crate::disk::lenient::read_range;
 use crate::{Error, Result};
 
+/// The directory of the files, in that of their database.
+pub(crate) const DIR: &str = "values";
 /// The size from which a writer passes its bytes to the file system.
 const WRITE_BYTES: usize = 512 << 10;
 /// The size of an item of the list: an origin and an offset.

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KEYSPACES;
 use crate::codec;
 use crate::data::{Keyspace, MAX_VALUE_BYTES};
 
+/// The keyspaces that may have such rows.
+pub(crate) const KEYSPACES: [Keyspace; 2] = [Keyspace::Data, Keyspace::History];
 /// The start of such a row. All rows of earlier versions start with a small version number.
 const MARK: &[u8] = b"\xffodgm-values-1\0";
 

@@ -9,8 +9,8 @@ use openraft_rt::Instant;
 use tokio::sync::OwnedMutexGuard;
 use uuid::Uuid;
 
+use super::replica_state::ReplicaState;
 use super::snapshot::{Frozen, SnapshotHandle};
-use super::state_machine::ReplicaState;
 use crate::replication::raft::types::{
     Snapshot, SnapshotMeta, StoredMembership, Types, io_error, log_id, position,
 };

@@ -5,8 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, Once, RwLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
 use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
@@ -16,24 +15,19 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft_rt::Instant;
 
 use super::builder::{self, Builder};
-use super::growth::Growth;
-use super::snapshot::{SnapshotHandle, SnapshotSet};
-use super::unapplied::Unapplied;
+pub(crate) use super::replica_state::ReplicaState;
+use super::snapshot::SnapshotHandle;
 use crate::planted::{Bug, planted};
 use crate::replication::ChangeSink;
 use crate::replication::raft::heartbeats::clocks::VoterClocks;
-use crate::replication::raft::repair::pins::{MARKER, Pins};
-use crate::replication::raft::repair::quarantine::Quarantine;
+use crate::replication::raft::repair::pins::MARKER;
 use crate::replication::raft::types::{
-    Entry, EntryPayload, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, Types, io_error, log_id,
-    position,
+    Entry, EntryPayload, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, Types, io_error, position,
 };
-use crate::replication::raft::wire::encode::{decode_batch, decode_membership, encode_membership};
-use crate::replication::timeline::Timeline;
+use crate::replication::raft::wire::encode::{decode_batch, encode_membership};
 use crate::runtime::Runtime;
 use crate::state::counters::{encode_counters, read_counters};
-use crate::state::view::ViewSource;
-use crate::state::{Applied, Input, ObjectTable, ObjectView, Position, layout};
+use crate::state::{Input, Position, layout};
 
 /// Maximum number of entries in one data layer batch.
 const CHUNK_ENTRIES: usize = 512;
@@ -42,102 +36,6 @@ const CHUNK_BYTES: usize = 4 << 20;
 
 /// openraft with the state machine and log of this crate.
 pub(crate) type Raft<R> = openraft::Raft<Types<R>, StateMachine<R>>;
-
-/// The state of a replica, shared between the state machine and readers.
-pub(crate) struct ReplicaState {
-    table: Mutex<ObjectTable>,
-    views: RwLock<ViewSource>,
-    /// The position visible in the views, cached so that reading it does not wait for a batch to be applied.
-    applied: Mutex<Option<Position>>,
-    /// The uptime at which a snapshot was last installed.
-    pub(crate) installed: Mutex<Option<Duration>>,
-    pub(crate) snapshots: Arc<SnapshotSet>,
-    pub(crate) growth: Growth,
-    pub(crate) pins: Pins,
-    pub(crate) quarantine: Arc<Quarantine>,
-    pub(crate) timeline: Arc<Timeline>,
-    pub(crate) unapplied: Unapplied,
-    /// Held while a checkpoint is taken, so that its data is not replaced.
-    pub(super) checkpointing: Arc<tokio::sync::Mutex<()>>,
-    write_behind: Once,
-}
-
-impl ReplicaState {
-    pub(crate) fn open(snapshots: Arc<SnapshotSet>, growth: Growth) -> crate::Result<Self> {
-        let table = ObjectTable::open(snapshots.data())?;
-        let views = RwLock::new(table.views());
-        let applied = Mutex::new(table.applied());
-        let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
-        quarantine.load(&*snapshots.data())?;
-        let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
-        Ok(ReplicaState {
-            table,
-            views,
-            applied,
-            installed: Mutex::default(),
-            snapshots,
-            growth,
-            pins,
-            quarantine,
-            timeline,
-            unapplied,
-            checkpointing: Arc::default(),
-            write_behind: Once::new(),
-        })
-    }
-
-    /// Returns a view of the current state.
-    pub(crate) fn view(&self) -> ObjectView {
-        self.views.read().unpoisoned().view()
-    }
-
-    /// Returns the last position that is visible in the views.
-    pub(crate) fn applied(&self) -> Option<Position> {
-        *self.applied.lock().unpoisoned()
-    }
-
-    /// Applies a prefix of the inputs and removes it from the queue.
-    fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
-        let mut table = self.table();
-        // A version before 0.3 cannot undo an interrupted flush.
-        if table.is_upgraded() {
-            self.write_behind.call_once(|| self.snapshots.data().write_behind());
-        }
-        let applied = table.apply_some(inputs)?;
-        self.set_applied(&table);
-        Ok(applied)
-    }
-
-    fn set_applied(&self, table: &ObjectTable) {
-        let applied = table.applied();
-        *self.applied.lock().unpoisoned() = applied;
-        self.unapplied.release_through(applied);
-    }
-
-    pub(crate) fn table(&self) -> MutexGuard<'_, ObjectTable> {
-        self.table.lock().unpoisoned()
-    }
-
-    /// Reopens the table after the underlying data was replaced.
-    fn reopen(&self) -> crate::Result<Option<Position>> {
-        let table = ObjectTable::open(self.snapshots.data())?;
-        let applied = table.applied();
-        *self.views.write().unpoisoned() = table.views();
-        *self.table() = table;
-        self.set_applied(&self.table());
-        self.quarantine.load(&*self.snapshots.data())?;
-        Ok(applied)
-    }
-
-    pub(super) fn applied_state(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let table = self.table();
-        let membership = match table.membership() {
-            Some(bytes) => decode_membership(&bytes).map_err(io_error)?,
-            None => StoredMembership::default(),
-        };
-        Ok((table.applied().map(log_id), membership))
-    }
-}
 
 /// The adapter to openraft.
 pub(crate) struct StateMachine<R: Runtime> {
