@@ -43,7 +43,7 @@ fn an_acknowledgement_before_the_fsync_is_detected() {
 
 #[test]
 fn a_vote_before_its_fsync_is_detected() {
-    finds(Bug::VoteBeforeFsync, 9, "durable votes");
+    finds(Bug::VoteBeforeFsync, 2, "durable votes");
 }
 
 #[test]
@@ -63,12 +63,12 @@ fn a_dropped_truncation_is_detected() {
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 11, "no failure without a fault");
+    finds(Bug::IgnoreFailedFsync, 2, "no failure without a fault");
 }
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds_among(Replication::Raft, Bug::ReuseReplicaId, 83, "leader completeness", |plan| {
+    finds_among(Replication::Raft, Bug::ReuseReplicaId, 7, "leader completeness", |plan| {
         plan.faults.contains(&Kind::Rebuild)
     });
 }
@@ -93,7 +93,7 @@ fn a_stalled_log_time_is_detected() {
 #[test]
 fn trusting_a_restored_volume_is_detected() {
     let suits = |plan: &Plan| plan.faults.contains(&Kind::RestoredVolume);
-    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 122, "election safety", suits);
+    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 90, "election safety", suits);
 }
 
 #[test]
@@ -108,32 +108,32 @@ fn a_follower_that_breaks_its_promise_is_detected() {
 
 #[test]
 fn a_lease_measured_from_a_late_reply_is_detected() {
-    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 56);
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 8);
 }
 
 #[test]
 fn a_lease_based_on_the_leaders_own_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 12);
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 20);
 }
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 20);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 84);
 }
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 44);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 265);
 }
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 1, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 7, "one holder");
 }
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 1, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 2, "leases");
 }
 
 #[test]
@@ -173,12 +173,12 @@ fn an_expiry_that_is_not_counted_is_detected() {
 
 #[test]
 fn a_retry_without_a_delay_is_detected() {
-    finds_in_coordination(Bug::RetryAtOnce, 4, "attempts");
+    finds_in_coordination(Bug::RetryAtOnce, 5, "attempts");
 }
 
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
-    finds_in_coordination(Bug::ForgetLostClaim, 38, "attempts");
+    finds_in_coordination(Bug::ForgetLostClaim, 60, "attempts");
 }
 
 /// Searches with locks and queues, under these faults at random times.
@@ -191,15 +191,15 @@ fn finds_by_clocks(faults: &[Kind], bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 25, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 23, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 2, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 1, "leases");
 }
 
 #[test]
 fn a_clock_step_that_costs_a_waiter_its_place_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 6, "first come, first served");
+    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 35, "first come, first served");
 }

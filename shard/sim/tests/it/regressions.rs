@@ -41,12 +41,12 @@ fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
 
 #[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
-    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 5, "lossless transfer");
+    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 10, "lossless transfer");
 }
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 1, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 2, "a majority serves");
     finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 7, "a majority serves");
 }
 
@@ -64,7 +64,7 @@ fn a_disk_that_resumes_undoes_no_later_write() {
 
 #[test]
 fn a_damaged_replica_is_rebuilt() {
-    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 9, "progress");
+    finds(Bug::LeaveDamagedReplica, Raft, &[Kind::Lasting], 12, "progress");
 }
 
 #[test]
@@ -78,15 +78,14 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
         Bug::RidWindowInLogTime,
         Raft,
         &[Kind::ClockJump, Kind::Latency, Kind::Kill, Kind::Partition],
-        15,
+        25,
         "exactly once",
     );
 }
 
 #[test]
 fn a_restored_follower_catches_up_after_its_snapshot() {
-    let faults =
-        [Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume, Kind::Loss, Kind::Reordering];
+    let faults = [Kind::RestoredVolume, Kind::Reordering];
     // The race needs a purge while a stream is being restarted, so both are frequent.
     let plans = plans(Raft, &faults).map(|mut plan| {
         (plan.raft.snapshot_entries, plan.raft.keep_entries) = (2, 1);
@@ -94,7 +93,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
     });
     // In a debug build, openraft asserts that the entries are consecutive.
     let invariants = ["no failure without a fault", "convergence"];
-    search(Bug::AppendAcrossPurge, plans, 59, None, &invariants);
+    search(Bug::AppendAcrossPurge, plans, 9, None, &invariants);
 }
 
 #[test]
