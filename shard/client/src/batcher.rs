@@ -226,7 +226,9 @@ impl LaneState {
 impl Drop for InFlight {
     fn drop(&mut self) {
         let state = &mut *self.lane.lock();
-        state.depth.completed(self.since.elapsed(), state.in_flight);
+        // The other lanes load the same nodes, so only lone requests count as a light load.
+        let load = if state.in_flight <= LONE_REQUESTS { state.in_flight } else { usize::MAX };
+        state.depth.completed(self.since.elapsed(), load);
         state.in_flight -= self.requests;
         state.send_if_due();
     }
