@@ -79,6 +79,34 @@ fn export(view: &dyn DataView) -> Vec<u8> {
     stream
 }
 
+fn import(store: &FjallData, view: &dyn DataView) {
+    let mut import = store.import().unwrap();
+    import.read(&mut &export(view)[..]).unwrap();
+    import.finish().unwrap();
+}
+
+#[test]
+fn an_import_shares_payloads_across_its_files_and_deletes_free_them() {
+    let (dir, source, mut batch) =
+        (tempfile::tempdir().unwrap(), MemoryData::new(1 << 30), WriteBatch::default());
+    let (payload, keys) = (row("", &[1]), 0..500);
+    for key in keys.clone() {
+        let payload = [&u64::to_le_bytes(key), &payload[8..]].concat();
+        batch.put(Keyspace::Data, key.to_string(), [b"value", &payload[..]].concat());
+        batch.put(Keyspace::History, key.to_string(), [b"put", &payload[..]].concat());
+    }
+    source.write(batch, Durability::Later).unwrap();
+    import(&open(dir.path()), &*source.view());
+    let store = open(dir.path());
+    assert_eq!(files(dir.path()).len(), 2);
+    assert!(store.size_bytes() < 550 * PAYLOAD as u64);
+    assert!(export(&*store.view()) == export(&*source.view()));
+    for (keyspace, left) in [(Keyspace::Data, 500 * PAYLOAD), (Keyspace::History, 0)] {
+        flush(&store, keys.clone().map(|key| (keyspace, key, None)));
+        await_bytes(dir.path(), left);
+    }
+}
+
 #[test]
 fn a_value_and_its_changes_share_one_payload_that_no_merge_rewrites() {
     let dir = tempfile::tempdir().unwrap();
@@ -125,6 +153,8 @@ fn no_value_file_is_written_while_earlier_versions_may_return() {
     let store = engine().open(dir.path()).unwrap();
     store.write_behind();
     flush(&store, [(Keyspace::Data, 0, Some(row("", &[1])))]);
+    assert!(files(dir.path()).is_empty());
+    import(&store, &*store.view());
     assert!(files(dir.path()).is_empty());
 }
 
@@ -200,6 +230,7 @@ fn any_history_of_a_store_agrees_with_one_in_memory_and_leaks_nothing() {
                     store = if way == 4 { engine().open(&dir).unwrap() } else { open(&dir) };
                 }
                 6..13 => store.flush().unwrap(),
+                13 => import(&store, &*model.view()),
                 _ => {}
             }
             for (view, expected) in held.iter().chain([&(store.view(), model.view())]) {

@@ -10,6 +10,9 @@ use crate::disk::dirs::{remove_dir, sync_dir};
 
 use super::inner::Inner;
 use super::pointer::generation_dir;
+use super::values::ledger::Ledger;
+use super::values::{Separation, ValueFiles, check_unreserved};
+use super::workarounds::tables::{self, Atomicity};
 use crate::data::stream::StreamReader;
 use crate::data::{DataImport, Keyspace};
 use crate::{Error, Result};
@@ -93,16 +96,18 @@ impl Drop for FjallImport {
 /// Bytes of rows between two checks of the free disk space.
 const STEP: u64 = 1 << 20;
 
-/// Writes the rows of a stream as sorted tables, keyspace by keyspace, bypassing the journal and memtables.
+/// Writes the rows of a stream as sorted tables and value files, bypassing the journal and memtables.
 fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> Result<()> {
     let path = database.path();
     let fail = |error| engine_error("ingest", path, error);
     let replaced = store.writable()?.size_bytes();
     let (mut written, mut checked_at_bytes) = (0, 0);
+    let (trees, empty) = (database.trees(), database.snapshot());
+    let mut separation = Separation::new(Ledger { trees, snapshot: &empty }, ValueFiles::default());
     for keyspace in Keyspace::ALL {
         let mut ingestion = database.keyspace(keyspace).start_ingestion().map_err(fail)?;
         while let Some((key, value)) = stream.row(keyspace)? {
-            super::values::check_unreserved(keyspace, key, value)?;
+            check_unreserved(keyspace, key, value)?;
             written += (key.len() + value.len()) as u64;
             if written >= checked_at_bytes + STEP {
                 checked_at_bytes = written;
@@ -110,9 +115,14 @@ fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> R
                     return Err(Error::Full { path: path.to_owned() });
                 }
             }
-            ingestion.write(key, value).map_err(fail)?;
+            let split = separation.import(keyspace, value, database.payloads())?;
+            ingestion.write(key, split.as_deref().unwrap_or(value)).map_err(fail)?;
         }
         ingestion.finish().map_err(fail)?;
     }
-    stream.finish()
+    stream.finish()?;
+    separation.finish_file()?;
+    let mut ledger = Default::default();
+    separation.record(&mut ledger);
+    tables::add(trees, &ledger, trees.next_sequence(), Atomicity::Undo)
 }

@@ -31,8 +31,8 @@ use crate::disk::dirs::list_if_exists;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
 
-/// The most rows that share a payload: a value, its change, and the change that has replaced it. An import shares none,
-/// so it may take this many times the space of its source.
+/// The most rows that share a payload: a value, its change, and the change that has replaced it. An import may share
+/// fewer than its source, and so take up to this many times the space.
 pub const MAX_REFERENCES: u32 = 3;
 
 /// Returns the parts of a row that other rows may repeat, in order. The answer affects only how the row is stored.

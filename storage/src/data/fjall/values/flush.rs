@@ -1,4 +1,4 @@
-//! The part of a flush that concerns value files. None of it takes effect before the tables of the flush do.
+//! The part of a flush or an import that concerns value files. None of it takes effect before their tables do.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 use std::ops::Range;
@@ -21,8 +21,12 @@ const MIN_PAYLOAD_BYTES: usize = 16 << 10;
 /// The bytes and the number of rewrites after which a flush starts no further one.
 const REWRITTEN_BYTES: u64 = 32 << 20;
 const REWRITES: usize = 16;
+/// The bytes of payloads after which an import starts a new file.
+const IMPORTED_FILE_BYTES: usize = 8 << 20;
+/// The most payloads that an import separates, because each takes about 400 bytes of memory until its end.
+const IMPORTED_PAYLOADS: usize = 1 << 16;
 
-/// The changes that one flush makes to the value files.
+/// The changes that one flush or import makes to the value files.
 pub(crate) struct Separation<'a> {
     ledger: Ledger<'a>,
     values: ValueFiles,
@@ -32,14 +36,16 @@ pub(crate) struct Separation<'a> {
     changed: BTreeSet<u64>,
     removed: Vec<Arc<ValueFile>>,
     writer: Option<FileWriter>,
-    /// By checksum, the payloads of the replaced rows, and those of this flush with their bytes.
+    /// By checksum, the payloads of the replaced and of the new rows. Those of the unfinished file have their bytes.
     known: HashMap<u64, (Reference, Option<Bytes>)>,
+    /// The size of the payloads in the unfinished file, before compression.
+    unfinished_bytes: usize,
 }
 
 impl<'a> Separation<'a> {
     pub(crate) fn new(ledger: Ledger<'a>, values: ValueFiles) -> Self {
         let (entries, changed, removed, known) = Default::default();
-        Separation { ledger, values, entries, changed, removed, writer: None, known }
+        Separation { ledger, values, entries, changed, removed, writer: None, known, unfinished_bytes: 0 }
     }
 
     /// Releases the payloads of the rows that the changes replace, and moves their own to a new file.
@@ -57,11 +63,37 @@ impl<'a> Separation<'a> {
                 }
             }
         }
+        self.finish_file()?;
+        self.remove_unused()
+    }
+
+    /// Moves the payloads of an imported row to a file, and returns what remains of it, unless it stays whole.
+    pub(crate) fn import(
+        &mut self,
+        keyspace: Keyspace,
+        row: &[u8],
+        payloads: Option<Payloads>,
+    ) -> Result<Option<Bytes>> {
+        let is_wanted = row.len() >= MIN_PAYLOAD_BYTES
+            && KEYSPACES.contains(&keyspace)
+            && self.entries.len() < IMPORTED_PAYLOADS;
+        let Some(payloads) = payloads.filter(|_| is_wanted) else { return Ok(None) };
+        if self.unfinished_bytes >= IMPORTED_FILE_BYTES {
+            self.finish_file()?;
+        }
+        let row = Bytes::copy_from_slice(row);
+        self.split(&row, payloads(keyspace, &row)).map(Some)
+    }
+
+    /// Makes the payloads so far durable.
+    pub(crate) fn finish_file(&mut self) -> Result<()> {
         if let Some((record, file)) = self.writer.take().map(FileWriter::finish).transpose()? {
             self.values.insert(record.number, record, file);
             self.changed.insert(record.number);
         }
-        self.remove_unused()
+        self.known.values_mut().for_each(|(_, bytes)| *bytes = None);
+        self.unfinished_bytes = 0;
+        Ok(())
     }
 
     /// Rewrites the files that are due, as far as `fits` finds disk space for their bytes.
@@ -150,6 +182,7 @@ impl<'a> Separation<'a> {
         };
         let reference @ Reference { origin, .. } = writer.add(&payload, checksum)?;
         self.entries.insert(origin, Entry { references: 1, offset: origin.offset, reference });
+        self.unfinished_bytes += payload.len();
         self.known.insert(checksum, (reference, Some(payload)));
         Ok(reference)
     }
