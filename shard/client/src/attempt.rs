@@ -95,8 +95,12 @@ impl GridClient {
             move |requests| client.send_batch(destination, requests, timeout)
         };
         let (sending, position) = match self.batcher.submit(&destination, request, send) {
-            Turn::Alone(_in_flight) => {
-                return Box::pin(self.direct_attempt(collection, partition, call)).await;
+            Turn::Alone(in_flight) => {
+                let attempt = Box::pin(self.direct_attempt(collection, partition, call)).await?;
+                if let Attempt::Answered(_) = attempt {
+                    in_flight.succeeded();
+                }
+                return Ok(attempt);
             }
             Turn::Batched(sending, position) => (sending, position),
         };

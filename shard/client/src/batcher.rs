@@ -82,7 +82,8 @@ struct Lane(Mutex<LaneState>);
 struct LaneState {
     /// The number of requests in flight.
     in_flight: usize,
-    depth: Depth,
+    /// The other lanes load the same nodes, so only lone requests count as a light load.
+    depth: Depth<LONE_REQUESTS>,
     /// Whether the last batch had more than [`LONE_REQUESTS`], and has not failed.
     is_busy: bool,
     /// The batch that accepts further requests.
@@ -186,8 +187,11 @@ impl Lane {
             state.is_busy = requests.len() > LONE_REQUESTS;
             requests
         };
-        let _in_flight = InFlight { lane: self.clone(), since: Instant::now(), requests: requests.len() };
+        let in_flight = InFlight { lane: self.clone(), since: Instant::now(), requests: requests.len() };
         let outcome = send(requests).await;
+        if matches!(&outcome, Outcome::Answered(replies) if replies.iter().flatten().any(Result::is_ok)) {
+            in_flight.succeeded();
+        }
         // A router may also drop batches, because its access rules cover only the keys of objects.
         if matches!(outcome, Outcome::Unsupported | Outcome::Unknown) {
             let mut state = self.lock();
@@ -223,12 +227,17 @@ impl LaneState {
     }
 }
 
+impl InFlight {
+    /// Records the round trip. That of a refused or abandoned request says nothing about the disk or the link.
+    pub(super) fn succeeded(&self) {
+        let state = &mut *self.lane.lock();
+        state.depth.completed(self.since.elapsed(), state.in_flight);
+    }
+}
+
 impl Drop for InFlight {
     fn drop(&mut self) {
         let state = &mut *self.lane.lock();
-        // The other lanes load the same nodes, so only lone requests count as a light load.
-        let load = if state.in_flight <= LONE_REQUESTS { state.in_flight } else { usize::MAX };
-        state.depth.completed(self.since.elapsed(), load);
         state.in_flight -= self.requests;
         state.send_if_due();
     }
@@ -264,6 +273,23 @@ mod tests {
             Turn::Alone(_in_flight) => drop(send(Vec::new()).await),
             Turn::Batched(sending, _) => drop(sending.await),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_successful_request_changes_the_depth() {
+        let lane = Arc::<Lane>::default();
+        let request = || {
+            lane.lock().in_flight += 1;
+            InFlight { lane: lane.clone(), since: Instant::now(), requests: 1 }
+        };
+        let slow = request();
+        tokio::time::sleep(Duration::from_millis(6)).await;
+        slow.succeeded();
+        drop(request());
+        lane.clone().send(Arc::default(), async |_| Outcome::Answered(vec![None])).await;
+        assert_eq!(lane.lock().depth.batches(), 3);
+        request().succeeded();
+        assert_eq!(lane.lock().depth.batches(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,19 +12,18 @@ pub const MAX_DEPTH: usize = 8;
 const LONG: Duration = Duration::from_millis(5);
 /// The part of a long round trip that one batch fills with work.
 const STAGE: Duration = Duration::from_millis(2);
-/// With more requests in flight, a round trip may be long only because of them.
-const LIGHT_LOAD: usize = 32;
 /// The number of round trips after which a shorter one is forgotten.
 const MEMORY: u32 = 256;
 
-/// The depth of one pipeline.
+/// The depth of one pipeline. With more than `LIGHT_LOAD` requests in flight, a round trip may be long only because of
+/// them.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Depth {
+pub struct Depth<const LIGHT_LOAD: usize = 32> {
     shortest: Option<Duration>,
 }
 
-impl Depth {
-    /// Records the round trip of a batch, with the number of requests that were in flight at its end.
+impl<const LIGHT_LOAD: usize> Depth<LIGHT_LOAD> {
+    /// Records the round trip of a batch that has succeeded, with the number of requests in flight at its end.
     pub fn completed(&mut self, took: Duration, in_flight: usize) {
         // One stall says little about the next batch.
         let rise = if in_flight <= LIGHT_LOAD { took.min(8 * LONG) / MEMORY } else { Duration::ZERO };
@@ -48,7 +47,7 @@ mod tests {
     use super::*;
 
     fn after(round_trips: &[(usize, u64, usize)]) -> Depth {
-        let mut depth = Depth::default();
+        let mut depth = <Depth>::default();
         for &(count, ms, in_flight) in round_trips {
             (0..count).for_each(|_| depth.completed(Duration::from_millis(ms), in_flight));
         }
