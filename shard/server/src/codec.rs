@@ -3,10 +3,18 @@
 //! No other file uses bincode directly. Every stored or sent record begins with a version byte, and its
 //! encoding is pinned by tests.
 
+use std::cell::Cell;
+
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Typical maximum size of a record that precedes raw bytes.
-const HEADER_BYTES: usize = 128;
+/// Typical maximum size of a record.
+const RECORD_BYTES: usize = 128;
+/// The most memory that a thread keeps for [`with_encoded`].
+const SCRATCH_BYTES: usize = 1 << 10;
+
+thread_local! {
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 fn config() -> bincode::config::Configuration {
     bincode::config::standard().with_little_endian().with_variable_int_encoding()
@@ -19,7 +27,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Encodes a record prefixed with a version byte.
 pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    encode_versioned_before(version, value, &[])
+    encode_with_capacity(version, value, RECORD_BYTES)
 }
 
 /// Like [`encode_versioned`], for a record that may be large. It is measured first, so that it is copied only once.
@@ -27,19 +35,31 @@ pub(crate) fn encode_large<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, config())
         .expect("records are plain data: encoding them cannot fail");
-    let mut bytes = Vec::with_capacity(1 + size.bytes_written);
+    encode_with_capacity(version, value, 1 + size.bytes_written)
+}
+
+fn encode_with_capacity<T: Serialize>(version: u8, value: &T, capacity: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(capacity);
     bytes.push(version);
     encode_into(value, &mut bytes);
     bytes
 }
 
-/// Encodes a record prefixed with a version byte and followed by raw bytes.
+/// Encodes a small record prefixed with a version byte and followed by raw bytes, in one allocation of their size.
 pub fn encode_versioned_before<T: Serialize>(version: u8, value: &T, tail: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEADER_BYTES + tail.len());
+    with_encoded(version, value, |record| [record, tail].concat())
+}
+
+/// Lends the result of [`encode_versioned`] to `then`, which takes no allocation for a small record.
+pub(crate) fn with_encoded<T: Serialize, U>(version: u8, value: &T, then: impl FnOnce(&[u8]) -> U) -> U {
+    let mut bytes = SCRATCH.take();
     bytes.push(version);
     encode_into(value, &mut bytes);
-    bytes.extend_from_slice(tail);
-    bytes
+    let result = then(&bytes);
+    bytes.clear();
+    bytes.shrink_to(SCRATCH_BYTES);
+    SCRATCH.set(bytes);
+    result
 }
 
 /// Decodes a record that fills `bytes` exactly. Declared lengths are bounded by the input size, as in
@@ -79,7 +99,24 @@ pub fn decode_versioned<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Optio
 
 #[cfg(test)]
 mod tests {
+    use odgm_shard_protocol::object::{Value, sharing_payloads};
+
     use super::*;
+
+    #[test]
+    fn only_a_payload_that_is_a_large_part_of_its_source_shares_it() {
+        let values = [0, 100, 20_000, 1 << 20]
+            .map(|bytes| Value { payload: vec![7; bytes].into(), ..Value::default() });
+        let source = bytes::Bytes::from(encode(&values));
+        let shared = |decoded: Option<[Value; 4]>| {
+            assert_eq!(decoded.as_ref(), Some(&values));
+            decoded.unwrap().map(|value| source.as_ptr_range().contains(&value.payload.as_ptr()))
+        };
+        assert_eq!(shared(sharing_payloads(&source, decode)), [false, false, false, true]);
+        assert_eq!(shared(sharing_payloads(&source, |_| decode(&encode(&values)))), [false; 4]);
+        assert!(source.is_unique());
+        assert_eq!(sharing_payloads(&source.slice(..50_000), decode::<[Value; 4]>), None);
+    }
 
     #[test]
     fn implausibly_large_length_is_rejected() {

@@ -203,13 +203,15 @@ fn send(query: &zenoh::query::Query, reply: Reply) -> Result<()> {
 }
 
 /// Converts a zenoh query.
-pub(super) fn query(query: zenoh::query::Query, replies: &Arc<ReplyQueue>) -> Query {
+pub(super) fn query(mut query: zenoh::query::Query, replies: &Arc<ReplyQueue>) -> Query {
+    // Left in the query, they would hold a receive buffer of 64 KiB until the reply, and zenoh would allocate another.
+    let take = |bytes: &mut zenoh::bytes::ZBytes| convert::bytes(&std::mem::take(bytes));
     Query {
         key: query.key_expr().clone(),
         parameters: query.parameters().as_str().to_owned(),
-        payload: query.payload().map(convert::bytes),
+        payload: query.payload_mut().map(take),
         encoding: query.encoding().map(wire::encoding_text).unwrap_or_default(),
-        attachment: query.attachment().map(convert::bytes),
+        attachment: query.attachment_mut().map(take),
         responder: Box::new(ZenohResponder {
             turn: OnceLock::new(),
             query: Some(query),

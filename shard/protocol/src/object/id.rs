@@ -36,7 +36,7 @@ macro_rules! chunk_name {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-        pub struct $name(Arc<str>);
+        pub struct $name(#[serde(deserialize_with = "super::decode::name")] Arc<str>);
 
         impl $name {
             /// Parses 1..=255 bytes of UTF-8 that fit one zenoh chunk.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Value {
     /// The payload.
+    #[serde(deserialize_with = "super::decode::payload")]
     pub payload: Bytes,
     /// The zenoh encoding as a string; empty if the writer gave none.
     pub encoding: String,

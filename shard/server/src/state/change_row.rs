@@ -131,8 +131,12 @@ struct Header<K, T, A> {
 
 type OwnedHeader = Header<ObjectKey, String, Bytes>;
 
-/// `before` includes the copy of the replaced value, which may be empty.
-pub(super) fn encode(change: &Change, before: Option<(Before, Bytes)>) -> Bytes {
+/// Lends the parts of the record to `then`. `before` includes the copy of the replaced value, which may be empty.
+pub(super) fn with_encoded<T>(
+    change: &Change,
+    before: Option<(Before, Bytes)>,
+    then: impl FnOnce(&[&[u8]]) -> T,
+) -> T {
     let (put, payload): (_, &[u8]) = match &change.kind {
         ChangeKind::Put(value) => (Some((&value.encoding, value.attachment.as_ref())), &value.payload),
         ChangeKind::Delete => (None, &[]),
@@ -145,13 +149,13 @@ pub(super) fn encode(change: &Change, before: Option<(Before, Bytes)>) -> Bytes 
         time: change.time,
         put,
     };
-    let Some((before, copy)) = before else { return layout::encode_with_payload(&header, payload) };
-    // The payload comes last, so that a journal stores it only once.
-    let (first, rest): (&[u8], &[u8]) = if copy.is_empty() { (payload, &[]) } else { (&copy, payload) };
-    let mut row = codec::encode_versioned_before(WITH_BEFORE, &(header, before), first);
-    row.reserve_exact(rest.len());
-    row.extend_from_slice(rest);
-    row.into()
+    match before {
+        None => codec::with_encoded(layout::VERSION, &header, |header| then(&[header, payload])),
+        // The payload comes last, so that a journal stores it only once.
+        Some((before, copy)) => {
+            codec::with_encoded(WITH_BEFORE, &(header, before), |header| then(&[header, &copy, payload]))
+        }
+    }
 }
 
 pub(super) fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {

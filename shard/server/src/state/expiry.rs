@@ -62,7 +62,9 @@ impl Horizon {
 /// Adds the operations that move the deadline of a key to `batch`. Neither 0 nor a [`Mark`] has a row.
 pub(crate) fn change(batch: &mut WriteBatch, key: &ObjectKey, before: u64, after: u64) -> Result<()> {
     let deadline = |unix_ms: u64| (unix_ms > 0 && Mark::decode(key, unix_ms).is_none()).then_some(unix_ms);
-    expiry::change(batch, Keyspace::Data, &layout::value_key(key), deadline(before), deadline(after))?;
+    if before > 0 || after > 0 {
+        expiry::change(batch, Keyspace::Data, &layout::value_key(key), deadline(before), deadline(after))?;
+    }
     Ok(())
 }
 

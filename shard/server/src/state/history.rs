@@ -140,11 +140,12 @@ impl History {
         let noted = notes.binary_search_by_key(&revision, |note| note.revision).ok();
         let before =
             noted.map(|at| tip.before(overlay, change, &notes[at], notes[0].revision)).transpose()?;
-        let (row, batch) = (change_row::encode(change, before), overlay.derived());
-        let bytes = row.len() as u64 + 8;
-        self.rows.push(batch, counters.format, revision, row);
+        let batch = overlay.derived();
+        let bytes = change_row::with_encoded(change, before, |parts| {
+            self.rows.push(batch, counters.format, revision, parts)
+        });
         block.end = revision + 1;
-        block.bytes += bytes;
+        block.bytes += bytes as u64 + 8;
         block.last_time = time;
         let most = BLOCK_BYTES.min(retain.bytes / BLOCKS);
         let changes = bounds.past.map_or(BLOCK_CHANGES, |_| BLOCK_CHANGES.min(retain.count / BLOCKS));

@@ -265,7 +265,7 @@ pub(crate) fn decode_head_row(row: &Bytes) -> Result<HeadRow> {
 }
 
 pub(crate) fn encode_record<T: Serialize>(record: &T) -> Bytes {
-    codec::encode_versioned(VERSION, record).into()
+    encode_with_payload(record, &[])
 }
 
 pub(crate) fn decode_record<T: serde::de::DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T> {

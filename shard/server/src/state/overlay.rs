@@ -4,8 +4,9 @@
 
 mod ranges;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use ahash::{HashMap, HashMapExt};
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::{DataView, Keyspace, WriteBatch};

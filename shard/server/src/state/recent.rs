@@ -1,7 +1,9 @@
 //! An in-memory cache of the heads of recently changed objects. Each write reads its object's head, and
 //! recently written objects are often written again.
 
+use ahash::RandomState;
 use odgm_shard_protocol::object::ObjectId;
+use quick_cache::UnitWeighter;
 use quick_cache::unsync::Cache;
 
 use super::layout::{self, Head, HeadRow, Summary};
@@ -29,11 +31,11 @@ impl StoredHead {
 
 /// The head cache; `None` marks an absent object. Discarded if a batch is not written.
 #[derive(Debug)]
-pub(crate) struct RecentHeads(Cache<ObjectId, Option<StoredHead>>);
+pub(crate) struct RecentHeads(Cache<ObjectId, Option<StoredHead>, UnitWeighter, RandomState>);
 
 impl Default for RecentHeads {
     fn default() -> Self {
-        RecentHeads(Cache::new(HEADS))
+        RecentHeads(Cache::with(HEADS, HEADS as u64, UnitWeighter, RandomState::new(), Default::default()))
     }
 }
 

@@ -10,8 +10,9 @@
 //! xxh3-128 (16, big-endian), by which a reader tells its retry from a claim that would find nothing.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
+use ahash::{HashMap, HashMapExt};
 use bytes::Bytes;
 use odgm_shard_protocol::model::series::Mark;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
@@ -138,8 +139,9 @@ impl Requests {
         }
         let remembered = Remembered { rid, operation, time, outcome };
         self.push(place, &remembered);
-        let record = layout::encode_record(&remembered);
-        self.rows.push(executor.overlay.derived(), executor.counters.format, place, record);
+        codec::with_encoded(layout::VERSION, &remembered, |record| {
+            self.rows.push(executor.overlay.derived(), executor.counters.format, place, &[record])
+        });
         self.unwritten.push(remembered);
     }
 

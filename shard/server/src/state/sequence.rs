@@ -83,8 +83,9 @@ impl Sequence {
 #[derive(Debug)]
 pub(super) struct SequenceWriter {
     sequence: Sequence,
-    /// The records of the open row.
-    open: Vec<Bytes>,
+    /// The open row in its combined form, and the number and total size of its records.
+    open: Vec<u8>,
+    open_records: u64,
     open_bytes: usize,
     /// The number of the last record.
     last: u64,
@@ -95,36 +96,61 @@ pub(super) struct SequenceWriter {
 
 impl SequenceWriter {
     pub(super) fn new(sequence: Sequence) -> Self {
-        SequenceWriter { sequence, open: Vec::new(), open_bytes: 0, last: 0, without_row: VecDeque::new() }
+        SequenceWriter {
+            sequence,
+            open: Vec::new(),
+            open_records: 0,
+            open_bytes: 0,
+            last: 0,
+            without_row: VecDeque::new(),
+        }
     }
 
-    /// Appends a record whose number is above all others. It reaches the batch at the latest in
+    /// Appends a record whose number is above all others, and returns its size. It reaches the batch at the latest in
     /// [`SequenceWriter::end_row`].
-    pub(super) fn push(&mut self, batch: &mut WriteBatch, format: RowFormat, number: u64, record: Bytes) {
-        let fits = number == self.last + 1 && self.open_bytes + record.len() <= ROW_BYTES;
+    pub(super) fn push(
+        &mut self,
+        batch: &mut WriteBatch,
+        format: RowFormat,
+        number: u64,
+        parts: &[&[u8]],
+    ) -> usize {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        let fits = number == self.last + 1 && self.open_bytes + bytes <= ROW_BYTES;
         if format == RowFormat::Separate || !fits {
             self.end_row(batch);
         }
         self.last = number;
-        self.open_bytes += record.len();
-        self.open.push(record);
+        if bytes > ROW_BYTES {
+            batch.put(self.sequence.keyspace, self.sequence.key(number), parts.concat());
+            return bytes;
+        }
+        if self.open.is_empty() {
+            self.open.reserve(ROW_BYTES / 2);
+            self.open.put_u8(COMBINED);
+        }
+        self.open.put_u16_le(u16::try_from(bytes).expect("records that share a row are within ROW_BYTES"));
+        parts.iter().for_each(|part| self.open.put_slice(part));
+        self.open_records += 1;
+        self.open_bytes += bytes;
+        bytes
     }
 
     /// Writes the open row.
     pub(super) fn end_row(&mut self, batch: &mut WriteBatch) {
-        let row = match self.open.as_slice() {
-            [] => return,
-            [record] => record.clone(),
-            records => {
+        let open = std::mem::take(&mut self.open);
+        let row = match self.open_records {
+            0 => return,
+            1 => &open[open.len() - self.open_bytes..],
+            _ => {
                 if self.without_row.len() < KNOWN_ROWS {
                     self.without_row.push_back(self.first_open()..self.last);
                 }
-                combine(records)
+                &open
             }
         };
-        batch.put(self.sequence.keyspace, self.sequence.key(self.last), row);
-        self.open.clear();
-        self.open_bytes = 0;
+        batch.put(self.sequence.keyspace, self.sequence.key(self.last), Bytes::copy_from_slice(row));
+        (self.open_records, self.open_bytes) = (0, 0);
     }
 
     /// Removes the oldest record.
@@ -141,18 +167,8 @@ impl SequenceWriter {
     }
 
     fn first_open(&self) -> u64 {
-        self.last + 1 - self.open.len() as u64
+        self.last + 1 - self.open_records
     }
-}
-
-fn combine(records: &[Bytes]) -> Bytes {
-    let mut row = Vec::with_capacity(1 + records.iter().map(|record| 2 + record.len()).sum::<usize>());
-    row.put_u8(COMBINED);
-    for record in records {
-        row.put_u16_le(u16::try_from(record.len()).expect("records that share a row are within ROW_BYTES"));
-        row.put_slice(record);
-    }
-    row.into()
 }
 
 fn split(mut row: Bytes) -> Option<Vec<Bytes>> {

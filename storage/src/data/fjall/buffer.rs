@@ -15,8 +15,6 @@ use crate::unpoisoned::Unpoisoned;
 
 /// Memory overhead of a row: two handles in a half-full node of the map, and their reference counts.
 const ROW_OVERHEAD_BYTES: u64 = 160;
-/// A smaller value is always copied into a buffer.
-const UNCOPIED_BYTES: usize = 4 << 10;
 
 /// The newest value of each key; `None` marks a delete.
 pub(super) type Changes = OrdMap<Bytes, Option<Bytes>>;
@@ -111,7 +109,7 @@ impl Published {
     /// Adds a batch to the active buffer.
     pub(super) fn write(&self, mut batch: WriteBatch) {
         for (_, key, value) in &mut batch.operations {
-            (*key, *value) = (Bytes::copy_from_slice(key), value.take().map(detached));
+            (*key, *value) = (detached(std::mem::take(key)), value.take().map(detached));
         }
         self.change(|state| state.active.apply(batch));
     }
@@ -146,9 +144,6 @@ impl Published {
 
 /// Returns bytes that keep no larger allocation alive, such as their entire source message.
 fn detached(value: Bytes) -> Bytes {
-    if value.len() < UNCOPIED_BYTES {
-        return Bytes::copy_from_slice(&value);
-    }
     // This copies only what is shared or not at the start of its allocation.
     let owned = Vec::from(value);
     if owned.capacity() - owned.len() <= owned.len() / 16 {

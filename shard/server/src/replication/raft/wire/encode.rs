@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use odgm_shard_protocol::object::sharing_payloads;
 use odgm_storage::log::{EntryKind, LogEntry};
 use serde::{Deserialize, Serialize};
 
@@ -169,7 +170,8 @@ pub(crate) fn encode_batch(batch: &Batch) -> Payload {
 }
 
 pub(crate) fn decode_batch(payload: &Payload) -> Result<Batch, Malformed> {
-    codec::decode_versioned(VERSION, &payload.0).ok_or(Malformed("batch of commands"))
+    sharing_payloads(&payload.0, |bytes| codec::decode_versioned(VERSION, bytes))
+        .ok_or(Malformed("batch of commands"))
 }
 
 /// Converts an entry to its stored form.
