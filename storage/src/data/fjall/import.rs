@@ -101,22 +101,24 @@ fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> R
     let path = database.path();
     let fail = |error| engine_error("ingest", path, error);
     let replaced = store.writable()?.size_bytes();
-    let (mut written, mut checked_at_bytes) = (0, 0);
+    let (mut row_bytes, mut checked_at_bytes) = (0, 0);
     let (trees, empty) = (database.trees(), database.snapshot());
     let mut separation = Separation::new(Ledger { trees, snapshot: &empty }, ValueFiles::default());
     for keyspace in Keyspace::ALL {
         let mut ingestion = database.keyspace(keyspace).start_ingestion().map_err(fail)?;
         while let Some((key, value)) = stream.row(keyspace)? {
             check_unreserved(keyspace, key, value)?;
-            written += (key.len() + value.len()) as u64;
+            let split = separation.import(keyspace, value, database.payloads())?;
+            let value = split.as_deref().unwrap_or(value);
+            row_bytes += (key.len() + value.len()) as u64;
+            let written = row_bytes + separation.bytes();
             if written >= checked_at_bytes + STEP {
                 checked_at_bytes = written;
                 if !store.engine.space.fits_import(path, written, replaced) {
                     return Err(Error::Full { path: path.to_owned() });
                 }
             }
-            let split = separation.import(keyspace, value, database.payloads())?;
-            ingestion.write(key, split.as_deref().unwrap_or(value)).map_err(fail)?;
+            ingestion.write(key, value).map_err(fail)?;
         }
         ingestion.finish().map_err(fail)?;
     }

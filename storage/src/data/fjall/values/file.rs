@@ -166,6 +166,11 @@ impl FileWriter {
         Ok(self.advance(reference.stored_bytes)?.offset)
     }
 
+    /// Returns the size of the payloads so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.end.offset
+    }
+
     /// Makes the file and its name durable.
     pub(super) fn finish(mut self) -> Result<(FileRecord, ValueFile)> {
         self.list.extend((self.list.len() as u64).to_le_bytes());

@@ -24,7 +24,7 @@ const REWRITES: usize = 16;
 /// The bytes of payloads after which an import starts a new file.
 const IMPORTED_FILE_BYTES: usize = 8 << 20;
 /// The most payloads that an import separates, because each takes about 400 bytes of memory until its end.
-const IMPORTED_PAYLOADS: usize = 1 << 16;
+const IMPORTED_PAYLOADS: usize = 1 << 17;
 
 /// The changes that one flush or import makes to the value files.
 pub(crate) struct Separation<'a> {
@@ -74,15 +74,21 @@ impl<'a> Separation<'a> {
         row: &[u8],
         payloads: Option<Payloads>,
     ) -> Result<Option<Bytes>> {
-        let is_wanted = row.len() >= MIN_PAYLOAD_BYTES
-            && KEYSPACES.contains(&keyspace)
-            && self.entries.len() < IMPORTED_PAYLOADS;
+        // The history comes later, and must still be able to share the payloads of the data.
+        let most = if keyspace == Keyspace::Data { IMPORTED_PAYLOADS / 2 } else { IMPORTED_PAYLOADS };
+        let is_wanted =
+            row.len() >= MIN_PAYLOAD_BYTES && KEYSPACES.contains(&keyspace) && self.entries.len() < most;
         let Some(payloads) = payloads.filter(|_| is_wanted) else { return Ok(None) };
         if self.unfinished_bytes >= IMPORTED_FILE_BYTES {
             self.finish_file()?;
         }
         let row = Bytes::copy_from_slice(row);
         self.split(&row, payloads(keyspace, &row)).map(Some)
+    }
+
+    /// Returns the size of all files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.values.bytes + self.writer.as_ref().map_or(0, FileWriter::bytes)
     }
 
     /// Makes the payloads so far durable.
