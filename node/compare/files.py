@@ -1,7 +1,7 @@
 """files.py PROGRAM [MB [SHARED_MB]]: moves a large file through faults, and hands another to twenty readers.
 
 Three nodes have one partition, which also gets small puts throughout. Both files have 1,000 MB by default, which needs
-about 35 GB of disk space. Needs Linux, and `eclipse-zenoh` for Python.
+about 35 GB of disk space. Needs Linux, a release build, and `eclipse-zenoh` for Python.
 """
 
 import contextlib
@@ -61,7 +61,7 @@ class Transfer:
             f"{resident:.0f} MiB resident, {anonymous:.0f} MiB without the program's code",
             flush=True,
         )
-        assert anonymous <= 64
+        assert resident <= 64
 
 
 @contextlib.contextmanager
