@@ -11,8 +11,8 @@ use odgm_shard_client::{
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_server::cluster::capture::CapturedNames;
-use odgm_shard_server::cluster::program::{MARKED_LOCKS, ONE_JOURNAL};
+use odgm_shard_state::cluster::capture::CapturedNames;
+use odgm_shard_state::cluster::program::{MARKED_LOCKS, ONE_JOURNAL};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Declaration;

@@ -3,8 +3,8 @@
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::parameters::millis;
-use odgm_shard_server::cluster::capture::CapturedNames;
-use odgm_shard_server::ntp::unix_ms;
+use odgm_shard_state::cluster::capture::CapturedNames;
+use odgm_shard_state::ntp::unix_ms;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {

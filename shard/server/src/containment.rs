@@ -7,13 +7,14 @@
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::LazyLock;
 use std::task::Poll;
 
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_storage::unwind::{self, fatal};
 use odgm_transport::session::{Query, Reply, Responder};
 use uuid::Uuid;
+
+pub use crate::planted::planted_panic;
 
 /// The name of the counter of contained panics.
 pub const PANICS: &str = "odgm_request_panics_total";
@@ -54,13 +55,6 @@ pub async fn contain_future<T>(work: impl Future<Output = T>) -> Result<T, Refus
 /// Makes a query reply with `INTERNAL` if a contained panic drops it.
 pub fn guarded(query: Query) -> Query {
     query.map_responder(|responder| Box::new(Guarded(Some(responder))))
-}
-
-/// Panics if the tests of containment ask for it: the environment variable `ODGM_TEST_PANIC` is set, and the key
-/// contains `panic-in-STEP`. These tests run against any build of the program.
-pub fn planted_panic(step: &str, key: &str) {
-    static IS_ENABLED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("ODGM_TEST_PANIC").is_some());
-    assert!(!(*IS_ENABLED && key.contains(&format!("panic-in-{step}"))), "planted panic in {step}");
 }
 
 fn refusal(id: Uuid) -> Refusal {

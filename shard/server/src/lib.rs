@@ -1,8 +1,8 @@
-//! The server side of a shard: state machine, replication, events and cluster placement.
+//! The server side of a shard: replication, requests, events and supervision.
 //!
 //! [`state`] is synchronous and deterministic. [`replication`] decides *when* a command is applied. [`shard`]
 //! combines them into the object shard that serves clients. [`cluster`] computes the placement of shards with
-//! pure functions.
+//! pure functions. Both [`state`] and [`cluster`] are re-exported from `odgm-shard-state`.
 //!
 //! The modules are internal to odgm and may change in any release, so the API documentation hides them.
 //!
@@ -12,33 +12,21 @@
 //! outcome → reply, and the events.
 
 #[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
-pub mod codec;
-#[doc(hidden)]
 pub mod containment;
 #[doc(hidden)]
-pub mod error;
-#[doc(hidden)]
 pub mod liveness;
-#[doc(hidden)]
-pub mod ntp;
-#[doc(hidden)]
-pub mod planted;
 #[doc(hidden)]
 pub mod repartition;
 #[doc(hidden)]
 pub mod replication;
-#[doc(hidden)]
-pub mod ros;
 pub mod runtime;
 #[doc(hidden)]
 pub mod shard;
 #[doc(hidden)]
 pub mod start;
 #[doc(hidden)]
-pub mod state;
-#[doc(hidden)]
 pub mod supervision;
 
-pub use error::{Error, Result};
+pub use odgm_shard_state::{Error, Result};
+#[doc(hidden)]
+pub use odgm_shard_state::{cluster, codec, error, ntp, planted, ros, state};

@@ -11,7 +11,7 @@ use odgm_shard_client::{Event, Listed};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::millis;
-use odgm_shard_server::ntp::unix_ms;
+use odgm_shard_state::ntp::unix_ms;
 use tokio::sync::watch;
 
 use super::compare::{Comparison, Present, Reading, Wanted};

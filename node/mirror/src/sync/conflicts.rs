@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use odgm_shard_client::Put;
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_server::codec;
+use odgm_shard_state::codec;
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use odgm_shard_protocol::model::file::FILE_ENCODING;
 use odgm_shard_protocol::object::Value;
-use odgm_shard_server::codec;
+use odgm_shard_state::codec;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;

@@ -10,7 +10,7 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Value};
 use odgm_shard_protocol::protocol::parameters::hex_16;
 use odgm_shard_protocol::protocol::transfer::Comparison;
 use odgm_shard_protocol::protocol::{Cause, Code};
-use odgm_shard_server::ntp::unix_ms;
+use odgm_shard_state::ntp::unix_ms;
 use tokio::sync::Notify;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;

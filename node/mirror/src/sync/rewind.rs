@@ -5,7 +5,7 @@
 use odgm_shard_protocol::model::Ancestor;
 use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::parameters::hex_16;
-use odgm_shard_server::codec;
+use odgm_shard_state::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 

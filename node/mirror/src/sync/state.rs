@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use odgm_shard_client::{Consistency, Found, GridClient, Lister, Put};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
-use odgm_shard_server::codec;
+use odgm_shard_state::codec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::reconcile::Row;

@@ -9,12 +9,13 @@ use std::process::Command;
 use self::uses::{home, uses};
 
 /// The source folders of the product's crates.
-const PRODUCT: [&str; 11] = [
+const PRODUCT: [&str; 12] = [
     "storage/base/src",
     "storage/src",
     "transport/src",
     "shard/protocol/src",
     "shard/client/src",
+    "shard/state/src",
     "shard/server/src",
     "shard/sim/src",
     "node/mirror/src",
@@ -117,6 +118,7 @@ fn dependencies_go_down_only() {
         ("odgm-transport", vec!["odgm-storage", "odgm-shard", "odgm-node"]),
         ("odgm-shard-protocol", vec!["odgm-shard-client", "odgm-shard-server", "odgm-node"]),
         ("odgm-shard-client", vec!["odgm-shard-server", "odgm-node"]),
+        ("odgm-shard-state", vec!["odgm-shard-client", "odgm-shard-server", "odgm-node"]),
         ("odgm-shard-server", vec!["odgm-shard-client", "odgm-node"]),
         ("odgm-node-mirror", vec!["odgm-node", "odgm-bench"]),
         ("odgm-node-daemon", vec!["odgm-node-cli", "odgm-bench"]),
@@ -159,8 +161,7 @@ fn components_get_their_own_handles_instead_of_the_whole_node() {
 
 #[test]
 fn code_without_network_access_is_synchronous() {
-    for folder in ["storage/src", "shard/protocol/src", "shard/server/src/state", "shard/server/src/cluster"]
-    {
+    for folder in ["storage/src", "shard/protocol/src", "shard/state/src"] {
         for (path, text) in sources(folder) {
             assert!(!text.contains("async fn"), "{path} has an async function");
         }
@@ -169,7 +170,7 @@ fn code_without_network_access_is_synchronous() {
 
 #[test]
 fn no_files_form_an_import_cycle() {
-    let server = ["cluster", "replication", "shard", "state"].map(|part| format!("crate::{part}"));
+    let server = ["replication", "shard"].map(|part| format!("crate::{part}"));
     let server = server.iter().map(|part| ("shard/server/src", part.as_str()));
     let others = PRODUCT.into_iter().filter(|folder| *folder != "shard/server/src");
     for (folder, part) in others.map(|folder| (folder, "crate")).chain(server) {
@@ -218,7 +219,7 @@ fn assert_no_cycle(place: &str, mut imports: BTreeMap<String, BTreeSet<String>>)
 #[test]
 fn a_client_compiles_neither_consensus_nor_storage_nor_the_state_machine() {
     let (node, client) = (compiled_for("odgm", &[]), compiled_for("odgm", &["--no-default-features"]));
-    for library in ["openraft", "fjall", "zstd", "odgm-storage", "odgm-shard-server"] {
+    for library in ["openraft", "fjall", "zstd", "odgm-storage", "odgm-shard-state", "odgm-shard-server"] {
         assert!(node.contains(library) && !client.contains(library), "{library}");
     }
 }

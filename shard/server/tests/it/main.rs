@@ -2,9 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod capture;
 mod kinds;
 mod mst;
 mod raft;
 mod serve;
-mod state;

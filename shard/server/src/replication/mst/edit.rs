@@ -148,7 +148,8 @@ impl<'a> Edit<'a> {
             if let Some(head) = self.overlay.head(&object)?
                 && head.version != 0
             {
-                let head = layout::Head { created_revision: 0, version: 0, ..head };
+                let mut head = head;
+                (head.created_revision, head.version) = (0, 0);
                 self.overlay.set_head(&object, Some(head), self.counters.format)?;
             }
         }

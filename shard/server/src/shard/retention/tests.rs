@@ -25,9 +25,10 @@ const HOUR: u64 = 3600;
 const YEAR: u64 = 365 * 24 * HOUR;
 
 fn rule(seconds: u64) -> Retention {
-    let series = Some(Period(Duration::from_secs(seconds)));
-    Retention::new(&[CaptureSpec { series, strip_prefix: Some(true), ..CaptureSpec::new("fleet/*") }], None)
-        .unwrap()
+    let mut capture = CaptureSpec::new("fleet/*");
+    capture.series = Some(Period(Duration::from_secs(seconds)));
+    capture.strip_prefix = Some(true);
+    Retention::new(&[capture], None).unwrap()
 }
 
 fn key(object: &str, time: u64) -> ObjectKey {
