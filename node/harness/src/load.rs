@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odgm_checker::coordination;
 use odgm_shard_client::{Cache, GridClient};
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_sim::coordination;
 use odgm_transport::login::Login;
 use serde::Serialize;
 use tokio::sync::watch;

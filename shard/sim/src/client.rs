@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odgm_checker::history::{Action, Answer, Operation, Wanted, nanos, text_of};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value, partition_of};
 use odgm_shard_protocol::protocol::reply::{self, decode, decode_done, decode_record};
 use odgm_shard_protocol::protocol::{
@@ -19,7 +20,6 @@ use openraft_rt::AsyncRuntime;
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
-use super::history::{Action, Answer, Operation, Wanted, nanos, text_of};
 use super::replica::{SERVER_TIMEOUT, partition};
 use super::runtime::SimulatedRuntime;
 use super::world;

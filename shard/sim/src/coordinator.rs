@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use odgm_checker::coordination::{Observation, Write};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, partition_of};
 use odgm_shard_protocol::protocol::reply::{Answer, decode};
 use odgm_shard_protocol::protocol::{Code, Keys, Plane, Refusal};
@@ -20,7 +21,6 @@ use openraft_rt::AsyncRuntime;
 
 use super::client::{ATTEMPT, RETRY_TIMEOUT};
 use super::cluster::Cluster;
-use super::coordination::{Observation, Write};
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
 use super::replica::{SERVER_TIMEOUT, partition};

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use odgm_checker::coordination::Observation;
+use odgm_checker::history::{Answer, Operation};
 use odgm_shard_server::replication::raft::Vote;
 use odgm_shard_server::state::Change;
 use odgm_storage::log::LogPosition;
 
 use super::clock_faults::ClockFaults;
-use super::coordination::Observation;
 use super::coverage::Counter;
-use super::history::{Answer, Operation};
 
 /// The location of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

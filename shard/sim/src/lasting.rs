@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use odgm_checker::history::{Action, Wanted};
 use odgm_shard_client::failover::{Check, Failover, PROBE_INTERVAL, Step};
 use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::planted::{Bug, planted};
@@ -17,7 +18,6 @@ use super::client::{Client, session_name};
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
-use super::history::{Action, Wanted};
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;

@@ -11,8 +11,6 @@ mod captures;
 mod client;
 mod clock_faults;
 mod cluster;
-#[doc(hidden)]
-pub mod coordination;
 mod coordinator;
 mod coverage;
 mod damage;
@@ -23,15 +21,11 @@ mod facts;
 mod fault_kind;
 mod faults;
 mod files;
-#[doc(hidden)]
-pub mod history;
 mod host;
 mod invariant;
 mod lasting;
 mod lease_faults;
 mod life;
-#[doc(hidden)]
-pub mod linearize;
 mod log;
 mod node;
 mod oracle;
@@ -56,6 +50,8 @@ use odgm_transport::sim::SimNetwork;
 use openraft_rt::AsyncRuntime;
 
 pub use fault_kind::Kind;
+#[doc(hidden)]
+pub use odgm_checker::{coordination, history, linearize};
 pub use oracle::Violation;
 pub use plan::{Plan, Workload};
 pub use report::{Report, Totals};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_checker::history::{Action, Answer, Wanted};
 use odgm_shard_protocol::object::ReplicaId;
 use openraft_rt::AsyncRuntime;
 
 use super::client::{Client, session_name};
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
-use super::history::{Action, Answer, Wanted};
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use odgm_checker::history::{Action, Answer};
 use odgm_shard_protocol::object::ReplicaId;
 use odgm_storage::composite::Damage;
 use odgm_transport::sim::{Faults, Scope};
@@ -12,7 +13,6 @@ use openraft_rt::AsyncRuntime;
 use super::client::{Client, session_name};
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
-use super::history::{Action, Answer};
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::samples::Sampler;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use odgm_checker::history::{Action, Answer, Operation};
+use odgm_checker::linearize::{Verdict, check};
 use odgm_shard_client::{Cache, ClientError, Consistency, GridClient, Listed, Selected};
-use odgm_shard_sim::history::{Action, Answer, Operation};
-use odgm_shard_sim::linearize::{Verdict, check};
 
 use super::connection::Connection;
 use super::record::{Acknowledged, Closed, Last};
@@ -239,8 +239,8 @@ pub(crate) fn compare(
 mod tests {
     use std::sync::atomic::AtomicBool;
 
+    use odgm_checker::history::Wanted;
     use odgm_shard_protocol::object::CollectionName;
-    use odgm_shard_sim::history::Wanted;
     use tokio::sync::watch;
 
     use super::super::record::Record;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use odgm_checker::coordination::{Observation, Write};
 use odgm_shard_client::{self as client, ClientError, Collection};
 use odgm_shard_protocol::protocol::Code;
-use odgm_shard_sim::coordination::{Observation, Write};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use odgm_shard_sim::coordination::Observation;
-use odgm_shard_sim::history::{self, Action, Answer, Operation};
+use odgm_checker::coordination::Observation;
+use odgm_checker::history::{self, Action, Answer, Operation};
 use serde::Serialize;
 
 use super::versions::Versions;

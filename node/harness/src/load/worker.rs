@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use odgm_checker::history::{Action, Answer, Operation, Wanted};
 use odgm_shard_client::{Acknowledged, ClientError, Consistency, GridClient, Put, PutCondition};
 use odgm_shard_protocol::protocol::{Code, Effect};
-use odgm_shard_sim::history::{Action, Answer, Operation, Wanted};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use odgm_checker::coordination::{Held, Observation};
+use odgm_checker::history::{nanos, text_of};
 use odgm_shard_protocol::protocol::Code;
 use openraft_rt::AsyncRuntime;
 
 use super::{AUDIT_TIMEOUT, Coordinator, Reply, Request, Role, has_keeper, millis, random_ttl};
-use crate::coordination::{Held, Observation};
 use crate::facts::Seen;
-use crate::history::{nanos, text_of};
 use crate::runtime::SimulatedRuntime;
 use crate::world;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use odgm_checker::coordination::{self, Observation};
 use odgm_shard_protocol::protocol::Plane;
 
 use super::{Coordinator, Reply, Request};
-use crate::coordination::{self, Observation};
 use crate::facts::Seen;
 use crate::world;
 

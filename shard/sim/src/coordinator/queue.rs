@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use odgm_checker::coordination::Observation;
 use odgm_shard_protocol::protocol::Plane;
 use odgm_shard_protocol::protocol::reply::{decode_claimed, decode_done};
 use odgm_shard_server::state::{CLAIM_ENTRY, ClaimEntry};
@@ -10,7 +11,6 @@ use openraft_rt::AsyncRuntime;
 
 use super::{AUDIT_TIMEOUT, Coordinator, Reply, Request, millis, random_ttl};
 use crate::client::RETRY_TIMEOUT;
-use crate::coordination::Observation;
 use crate::facts::Seen;
 use crate::invariant::VANISHES;
 use crate::runtime::SimulatedRuntime;

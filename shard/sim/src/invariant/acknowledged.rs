@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use odgm_checker::history::{Action, Answer, Operation, text_of};
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::{Action, Answer, Operation, text_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use odgm_checker::history::text_of;
 use odgm_shard_server::runtime::unix_ms;
 use odgm_shard_server::state::{Change, ChangeKind, ClaimEntry, Retries};
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::text_of;
 
 /// Ends the name of a worker that lets its claim expire.
 pub(crate) const VANISHES: &str = "-vanishes";

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use odgm_checker::history::text_of;
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::text_of;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {

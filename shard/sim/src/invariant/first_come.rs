@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use odgm_checker::history::text_of;
 use odgm_shard_protocol::object::Value;
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
 use crate::clock_faults::Allowance;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::text_of;
 use crate::world;
 
 #[derive(Debug, Default)]

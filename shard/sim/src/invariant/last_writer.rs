@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odgm_checker::history::{Action, Answer};
+
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::{Action, Answer};
 
 /// The known state of an object.
 #[derive(Debug, Default)]

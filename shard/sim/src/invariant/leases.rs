@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use odgm_checker::coordination::{self, Held, Observation};
+use odgm_checker::history::nanos;
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
-use crate::coordination::{self, Held, Observation};
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::nanos;
 use crate::world;
 
 #[derive(Debug, Default)]

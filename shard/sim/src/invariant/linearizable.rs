@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use odgm_checker::history::{Action, Answer, Operation, text_of};
+use odgm_checker::linearize::{Verdict, check};
 use odgm_shard_server::state::{Change, ChangeKind};
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::{Action, Answer, Operation, text_of};
-use crate::linearize::{Verdict, check};
 
 #[derive(Debug, Default)]
 pub(super) struct Linearizable {

@@ -1,10 +1,10 @@
 //! A planned transfer loses no plain put and no captured sample.
 
+use odgm_checker::history::text_of;
 use odgm_shard_server::state::ChangeKind;
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::text_of;
 
 #[derive(Debug)]
 pub(super) struct LosslessTransfer;

@@ -1,7 +1,8 @@
 //! The invariants that follow from the observations of clients alone. `odgm-torture` runs the same checks.
 
+use odgm_checker::coordination::{self, Observation};
+
 use super::Invariant;
-use crate::coordination::{self, Observation};
 use crate::facts::{Facts, Seen, Spot};
 
 pub(super) const TOKENS: Observed = Observed {

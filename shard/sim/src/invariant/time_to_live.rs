@@ -1,9 +1,10 @@
 //! Once the wall clocks are correct, whatever they did before, writes are accepted and a key expires when its
 //! TTL elapses.
 
+use odgm_checker::history::Answer;
+
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
-use crate::history::Answer;
 
 #[derive(Debug)]
 pub(super) struct TimeToLive;

@@ -1,8 +1,6 @@
 //! Simulation tests: clean seeds, planted bugs, and the simulator's own components.
 
-mod checker;
 mod kinds;
-mod observations;
 mod planted;
 mod regressions;
 mod search;

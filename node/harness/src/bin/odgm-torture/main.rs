@@ -24,10 +24,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use odgm_checker::coordination;
+use odgm_checker::history::{self, Operation};
+use odgm_checker::linearize::{Verdict, check};
 use odgm_shard_protocol::quantity::Period;
-use odgm_shard_sim::coordination;
-use odgm_shard_sim::history::{self, Operation};
-use odgm_shard_sim::linearize::{Verdict, check};
 
 use crate::fault::Kind;
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use odgm_checker::coordination::{Held, Observation};
 use odgm_shard_client::{self as client, Lock};
-use odgm_shard_sim::coordination::{Held, Observation};
 use rand::Rng;
 
 use super::{Coordinator, LOCKS};

@@ -1,7 +1,7 @@
 //! A client that merges fields into documents that other clients also change. Each generation has one document.
 
+use odgm_checker::coordination::{self, Observation};
 use odgm_shard_client as client;
-use odgm_shard_sim::coordination::{self, Observation};
 
 use super::{Coordinator, LOCKS};
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use odgm_checker::coordination::{Attempt, Observation};
 use odgm_shard_client::{self as client, Claim};
-use odgm_shard_sim::coordination::{Attempt, Observation};
 use rand::Rng;
 
 use super::{Coordinator, QUEUES};

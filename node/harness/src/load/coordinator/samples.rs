@@ -1,7 +1,7 @@
 //! The client of captured keys. It overwrites stored samples by commands, which no replica may undo.
 
+use odgm_checker::coordination::Observation;
 use odgm_shard_client::{self as client, Collection};
-use odgm_shard_sim::coordination::Observation;
 use odgm_transport::session::{Congestion, Priority, Sample};
 use rand::Rng;
 

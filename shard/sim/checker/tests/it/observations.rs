@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use odgm_shard_sim::coordination::{self, Held, Observation, Write};
-use odgm_shard_sim::history;
+use odgm_checker::coordination::{self, Held, Observation, Write};
+use odgm_checker::history;
 
 fn held(token: u64, [called, granted, until]: [u64; 3]) -> Observation {
     Observation::Held(Held { lock: "dock".to_owned(), client: 1, token, called, granted, until })

@@ -128,7 +128,7 @@ pub fn check(history: &[Observation]) -> Vec<String> {
 }
 
 /// A lock that is requested after another grant has a greater token, and no token is granted twice.
-pub(super) fn tokens(history: &[Observation]) -> Vec<String> {
+pub fn tokens(history: &[Observation]) -> Vec<String> {
     let mut violations = Vec::new();
     for holders in holders_by_token(history) {
         let repeated = holders.windows(2).filter(|pair| pair[0].token == pair[1].token);
@@ -141,7 +141,7 @@ pub(super) fn tokens(history: &[Observation]) -> Vec<String> {
 }
 
 /// A lock is granted only after the previous holders have stopped relying on it.
-pub(super) fn leases(history: &[Observation]) -> Vec<String> {
+pub fn leases(history: &[Observation]) -> Vec<String> {
     let mut violations = Vec::new();
     for holders in holders_by_token(history) {
         let overlapping = granted_before(&holders, |held| held.until);
@@ -151,7 +151,7 @@ pub(super) fn leases(history: &[Observation]) -> Vec<String> {
 }
 
 /// At most one worker is told that it finished an item, and only items that were produced are finished.
-pub(super) fn finished_once(history: &[Observation]) -> Vec<String> {
+pub fn finished_once(history: &[Observation]) -> Vec<String> {
     let produced: BTreeSet<_> = produced(history).map(|write| &write.object).collect();
     let (is_complete, mut finishers, mut violations) = (is_drained(history), BTreeMap::new(), Vec::new());
     for Write { object, client, .. } in finished(history).filter(|write| write.acknowledged) {
@@ -165,7 +165,7 @@ pub(super) fn finished_once(history: &[Observation]) -> Vec<String> {
 }
 
 /// Once the queues are drained, every acknowledged item was finished, or may have been.
-pub(super) fn none_lost(history: &[Observation]) -> Vec<String> {
+pub fn none_lost(history: &[Observation]) -> Vec<String> {
     if !is_drained(history) {
         return Vec::new();
     }
@@ -196,7 +196,7 @@ fn attempts(history: &[Observation]) -> Vec<String> {
 }
 
 /// A document has every acknowledged field, and no field that nobody merged.
-pub(super) fn merges(history: &[Observation]) -> Vec<String> {
+pub fn merges(history: &[Observation]) -> Vec<String> {
     let mut merged: BTreeMap<&String, BTreeMap<&String, bool>> = BTreeMap::new();
     let mut violations = Vec::new();
     for observation in history {

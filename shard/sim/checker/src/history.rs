@@ -160,11 +160,11 @@ pub fn read_all(from: &mut dyn BufRead) -> std::io::Result<History> {
 }
 
 /// Returns a time as it is written in the history.
-pub(crate) fn nanos(time: Duration) -> u64 {
+pub fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Returns a payload as it is written in the history.
-pub(crate) fn text_of(payload: &[u8]) -> String {
+pub fn text_of(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }

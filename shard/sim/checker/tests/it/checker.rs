@@ -1,7 +1,7 @@
 //! Tests of the linearizability checker on known good and known bad histories.
 
-use odgm_shard_sim::history::{self, Action, Answer, Operation, Wanted};
-use odgm_shard_sim::linearize::{Verdict, check};
+use odgm_checker::history::{self, Action, Answer, Operation, Wanted};
+use odgm_checker::linearize::{Verdict, check};
 
 /// Builds a client operation with the given call and reply times.
 fn operation(client: u64, span: (u64, u64), action: Action, answer: Answer) -> Operation {
