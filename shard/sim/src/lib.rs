@@ -1,7 +1,7 @@
 //! Deterministic simulation of an entire cluster in one thread, from one seed.
 //!
 //! The simulation runs the node's real code: openraft and its adapter, the log, the snapshots, the links, the
-//! object shard and its protocol. It simulates time and scheduling (`runtime`), processes (`life`), disks
+//! object shard and its protocol. It simulates time and scheduling (`scheduler`), processes (`life`), disks
 //! (`odgm_storage::disk::SimDisk`), networks (`odgm_transport::sim`), and the data layer, which is the
 //! in-memory store with a model of what survives a crash (`data`). [`run`] runs clients while injecting
 //! `faults`, then heals the cluster, after which every group must serve again. The `oracle` checks every
@@ -36,10 +36,11 @@ mod restore;
 mod runtime;
 mod samples;
 mod scenarios;
+mod scheduler;
 mod state;
 mod surroundings;
 mod transfers;
-mod wakeups;
+mod watch;
 mod world;
 
 use std::collections::BTreeMap;

@@ -15,10 +15,8 @@ use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
-use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 
-use super::{wakeups, world};
+use super::{scheduler, world};
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Life>>> = const { RefCell::new(None) };
@@ -212,7 +210,7 @@ pub(crate) fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T 
 /// Waits while the disk of the current process hangs.
 pub(crate) async fn disk_responds() {
     while Life::current().is_some_and(|life| life.disk_hangs()) {
-        SimRuntime::sleep(Duration::from_millis(100)).await;
+        scheduler::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -231,11 +229,7 @@ pub(crate) fn spawn(life: Option<Arc<Life>>, future: BoxFuture<'static, ()>) {
         state.next += 1;
         state.tasks.insert(id, slot.clone());
     }
-    let (mut task, mut waker) = (Task { number, id, life, slot }, None);
-    drop(SimRuntime::spawn(std::future::poll_fn(move |context| {
-        let waker = waker.get_or_insert_with(|| wakeups::waker(number, context.waker()));
-        wakeups::in_order(|| Pin::new(&mut task).poll(&mut Context::from_waker(waker)))
-    })));
+    scheduler::spawn(Box::pin(Task { number, id, life, slot }));
 }
 
 struct Task {

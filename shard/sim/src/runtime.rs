@@ -1,5 +1,4 @@
-//! The runtime of a simulated process: openraft's simulated runtime, with the clocks and lifetime of a
-//! [`Life`].
+//! The runtime of a simulated process: the [`scheduler`], with the clocks and lifetime of a [`Life`].
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -9,14 +8,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
-use odgm_shard_server::runtime::{Runtime, ntp64};
+use odgm_shard_server::runtime::{JoinError, Runtime, ntp64};
 use odgm_transport::timer::{BoxFuture, Timer};
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use openraft_rt_sim::{SimJoinError, SimRuntime, SimSleep, SimTimeout, SimWatch};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
+use rand_of_openraft::SeedableRng;
+use rand_of_openraft::rngs::SmallRng;
 use tokio::sync::oneshot;
 
 use super::life::{self, Life};
+use super::scheduler::{self, Sleep};
+use super::watch::OrderedWatch;
 use super::world;
 
 /// Start time of every simulation: 2026-01-01, in seconds since the Unix epoch.
@@ -25,15 +27,21 @@ const MILLION: u64 = 1_000_000;
 /// Offset of the clocks, so that a timeout can be subtracted from an early instant.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A single-threaded runtime on virtual time.
+/// A single-threaded runtime on virtual time. A thread has at most one at a time.
 #[derive(Debug)]
-pub struct SimulatedRuntime(SimRuntime);
+pub struct SimulatedRuntime(());
 
 impl SimulatedRuntime {
     /// Creates a runtime whose world is determined by `seed`.
     pub fn with_seed(seed: u64) -> Self {
         world::begin(seed);
-        SimulatedRuntime(SimRuntime::with_seed(seed))
+        SimulatedRuntime(())
+    }
+}
+
+impl Drop for SimulatedRuntime {
+    fn drop(&mut self) {
+        scheduler::reset();
     }
 }
 
@@ -62,6 +70,14 @@ impl openraft_rt::Instant for LifeInstant {
     fn now() -> Self {
         let lost = Life::current().map_or(Duration::ZERO, |life| life.lost_monotonic_time());
         LifeInstant(scaled(world::now() + DAY - lost, rate(), MILLION))
+    }
+
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        self.0.checked_add(span).map(LifeInstant)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        self.0.checked_sub(span).map(LifeInstant)
     }
 }
 
@@ -109,22 +125,42 @@ impl Sub for LifeInstant {
 pub struct JoinHandle<T>(oneshot::Receiver<T>);
 
 impl<T> Future for JoinHandle<T> {
-    type Output = Result<T, SimJoinError>;
+    type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // A panic of the task is reported by its life.
-        Pin::new(&mut self.0).poll(context).map_err(|_| SimJoinError::Cancelled)
+        Pin::new(&mut self.0).poll(context).map_err(|_| JoinError::Cancelled)
+    }
+}
+
+/// A future with a deadline.
+#[derive(Debug)]
+pub struct Timeout<F> {
+    future: Pin<Box<F>>,
+    deadline: Sleep,
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, io::ErrorKind>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => {
+                Pin::new(&mut self.deadline).poll(context).map(|()| Err(io::ErrorKind::TimedOut))
+            }
+        }
     }
 }
 
 impl AsyncRuntime for SimulatedRuntime {
-    type JoinError = SimJoinError;
+    type JoinError = JoinError;
     type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
-    type Sleep = SimSleep;
+    type Sleep = Sleep;
     type Instant = LifeInstant;
-    type TimeoutError = <SimRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = SimTimeout<T>;
-    type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
+    type TimeoutError = io::ErrorKind;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type ThreadLocalRng = SmallRng;
 
     fn spawn<T>(future: T) -> JoinHandle<T::Output>
     where
@@ -140,35 +176,32 @@ impl AsyncRuntime for SimulatedRuntime {
         JoinHandle(result)
     }
 
-    fn sleep(duration: Duration) -> SimSleep {
-        SimRuntime::sleep(true_duration(duration))
+    fn sleep(duration: Duration) -> Sleep {
+        scheduler::sleep(true_duration(duration))
     }
 
-    fn sleep_until(deadline: LifeInstant) -> SimSleep {
+    fn sleep_until(deadline: LifeInstant) -> Sleep {
         Self::sleep(deadline - <LifeInstant as openraft_rt::Instant>::now())
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> SimTimeout<F> {
-        SimRuntime::timeout(true_duration(duration), future)
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
+        Timeout { future: Box::pin(future), deadline: Self::sleep(duration) }
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: LifeInstant,
-        future: F,
-    ) -> SimTimeout<F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: LifeInstant, future: F) -> Timeout<F> {
         Self::timeout(deadline - <LifeInstant as openraft_rt::Instant>::now(), future)
     }
 
-    fn is_panic(error: &SimJoinError) -> bool {
-        SimRuntime::is_panic(error)
+    fn is_panic(error: &JoinError) -> bool {
+        *error == JoinError::Panicked
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SimRuntime::thread_rng()
+        SmallRng::seed_from_u64(world::random())
     }
 
     type Mpsc = TokioMpsc;
-    type Watch = SimWatch;
+    type Watch = OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -180,7 +213,7 @@ impl AsyncRuntime for SimulatedRuntime {
     where
         F: Future<Output = T>,
     {
-        self.0.block_on(future)
+        scheduler::block_on(future)
     }
 
     async fn spawn_blocking<F, T>(call: F) -> Result<T, io::Error>
@@ -228,7 +261,7 @@ impl Timer for LifeTimer {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        Box::pin(SimRuntime::sleep(duration))
+        Box::pin(scheduler::sleep(duration))
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
@@ -243,7 +276,7 @@ async fn on_thread<T: Send + 'static>(
 ) -> T {
     let pause = Duration::from_micros(world::between(1, 200));
     let handle = SimulatedRuntime::spawn(async move {
-        SimRuntime::sleep(pause).await;
+        scheduler::sleep(pause).await;
         ready.await;
         call()
     });

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use openraft_rt_sim::SimInstant;
+pub(crate) use super::scheduler::now;
 
 thread_local! {
     static RANDOM: Cell<u64> = const { Cell::new(0) };
@@ -48,11 +48,6 @@ pub(crate) fn one_in(n: u64) -> bool {
 pub(crate) fn next_task() -> u64 {
     TASKS.set(TASKS.get() + 1);
     TASKS.get()
-}
-
-/// Returns the true time since the start.
-pub(crate) fn now() -> std::time::Duration {
-    SimInstant::try_now().map(SimInstant::elapsed_since_start).unwrap_or_default()
 }
 
 /// Records that a task was polled.

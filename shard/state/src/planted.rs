@@ -96,7 +96,7 @@ bugs! {
     TrustSentChanges = "trust-sent-changes",
     /// An `mst` replica runs its queued commands when its disk resumes, although another one has served since.
     RunSupersededCommands = "run-superseded-commands",
-    /// A leader sends the entries that follow a purged one as if there were no gap.
+    /// A leader purges entries that it is about to send.
     AppendAcrossPurge = "append-across-purge",
     /// A rebuilt `mst` replica stamps writes with times that the others have already agreed on.
     ForgetPromise = "forget-promise",

@@ -91,7 +91,6 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
         (plan.raft.snapshot_entries, plan.raft.keep_entries) = (2, 1);
         Plan { pace: Duration::from_millis(80), ..plan }
     });
-    // In a debug build, openraft asserts that the entries are consecutive.
     let invariants = ["no failure without a fault", "convergence"];
     search(Bug::AppendAcrossPurge, plans, 9, None, &invariants);
 }

@@ -7,4 +7,3 @@ pub(crate) mod node;
 pub(crate) mod older_nodes;
 pub(crate) mod replies;
 pub(crate) mod rounds;
-pub(crate) mod slow;

@@ -28,9 +28,7 @@ impl<R: Runtime> RaftShard<R> {
     pub async fn initialize(&self, members: BTreeMap<ReplicaId, NodeId>) -> Result<()> {
         match self.raft.initialize(Self::members(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(Error::Invalid(error.to_string()))
-            }
+            Err(RaftError::APIError(error)) => Err(Error::Invalid(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(Error::Unavailable(fatal.to_string())),
         }
     }

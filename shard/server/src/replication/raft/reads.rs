@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::election::liveness::Liveness;
 use super::heartbeats::lease::Claim;
 use super::metrics::wait_until;
-use super::options::ReadMode;
+use super::options::{RaftShardOptions, ReadMode};
 use super::store::state_machine::Raft;
 use super::types::{LogId, Types};
 use super::wire::encode::decode_vote;
@@ -133,7 +133,7 @@ async fn round<R: Runtime>(raft: &Raft<R>, liveness: &Arc<Liveness<R>>) -> Resul
         ReadMode::Index => Duration::ZERO,
     };
     loop {
-        let read_index = read_index(raft, max_age).await?;
+        let read_index = read_index(raft, max_age, options).await?;
         let is_applied = move |metrics: &RaftMetrics<Types<R>>| {
             metrics.last_applied.is_some_and(|applied| applied.index >= read_index.index)
         };
@@ -156,8 +156,18 @@ async fn round<R: Runtime>(raft: &Raft<R>, liveness: &Arc<Liveness<R>>) -> Resul
 
 /// Returns the last entry that a read must see. Fails if this replica is not the leader or is transferring
 /// leadership. Contacts the followers first if openraft has no quorum acknowledgement within `max_age`.
-async fn read_index<R: Runtime>(raft: &Raft<R>, max_age: Duration) -> Result<LogId> {
-    match raft.get_read_linearizer(LinearizerOption::new(Some(max_age), true)).await {
+async fn read_index<R: Runtime>(
+    raft: &Raft<R>,
+    max_age: Duration,
+    options: &RaftShardOptions,
+) -> Result<LogId> {
+    // openraft has one heartbeat in flight for each follower, so a read may wait for two round trips. Each is shorter
+    // than the shortest election timeout.
+    let timeout = options.election_max.max(options.election_min * 2);
+    match raft
+        .get_read_linearizer(LinearizerOption::new(Some(max_age), true).with_wait_timeout(timeout))
+        .await
+    {
         Ok(linearizer) => Ok(*linearizer.read_log_id().log_id()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
             Err(forward_error(&forward))

@@ -110,7 +110,7 @@ async fn open<R: Runtime>(
     let votes_from = has_voted.map(|_| started + options.vote_delay());
     let adapter = Log::<R>::new(log.clone(), state.snapshots.restorable(), state.timeline.clone());
     let is_restored = router.restored().contains(group);
-    let config = config(&options, votes_from.is_none() && !options.incomplete && !is_restored)?;
+    let config = config(&options)?;
     let raft = match Raft::<R>::new(replica.0, config, network, adapter, machine).await {
         Ok(raft) => raft,
         Err(fatal) => {
@@ -185,7 +185,6 @@ async fn elect_if_alone<R: Runtime>(raft: &Raft<R>, replica: ReplicaId) -> Resul
         move |state: &openraft::RaftState<_>| state.membership_state.effective().voter_ids().eq([replica.0]);
     let alone = raft.with_raft_state(alone).await.map_err(fatal)?;
     if alone {
-        raft.runtime_config().elect(true);
         raft.trigger().elect(false).await.map_err(fatal)?;
     }
     Ok(alone)
@@ -211,7 +210,7 @@ impl<R: Runtime> Work<R> {
         stop: &CancellationToken,
     ) -> Vec<R::JoinHandle<()>> {
         let Work { mailbox, admission, handler, status, rounds, proposals, barriers } = self;
-        let RpcHandler { started, votes_from, .. } = handler;
+        let started = handler.started;
         let (recovery, liveness) = (handler.recovery.clone(), handler.liveness.clone());
         let raft = handler.raft.clone();
         let mut tasks = vec![
@@ -238,20 +237,9 @@ impl<R: Runtime> Work<R> {
                 let _ = stop.run_until_cancelled(task).await;
             }));
         };
-        let is_incomplete = recovery.part() == Part::None;
-        if is_incomplete {
+        if recovery.part() == Part::None {
             let (raft, recovery) = (raft.clone(), recovery.clone());
             spawn(Box::pin(async move { recovery.follow(raft).await }));
-        }
-        if votes_from.is_some() || is_incomplete {
-            let (raft, recovery) = (raft.clone(), recovery.clone());
-            spawn(Box::pin(async move {
-                if let Some(start) = votes_from {
-                    R::sleep_until(start).await;
-                }
-                recovery.campaigns().await;
-                raft.runtime_config().elect(true);
-            }));
         }
         spawn(Box::pin(writes::propose(raft.clone(), liveness.clone(), proposals)));
         spawn(Box::pin(reads::confirm(barriers)));
@@ -268,7 +256,7 @@ impl<R: Runtime> Work<R> {
     }
 }
 
-fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
+fn config(options: &RaftShardOptions) -> Result<Arc<Config>> {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (heartbeat, max) = (ms(options.heartbeat), ms(options.election_max));
     let config = Config {
@@ -288,7 +276,7 @@ fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
         // See `Liveness`.
         enable_tick: false,
         enable_heartbeat: false,
-        enable_elect: elects,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         // openraft would mistake an idle group for one that lost its quorum. See `Standing::Yielding`.

@@ -37,16 +37,14 @@ pub(crate) async fn publish<R: Runtime>(
     rounds: Rounds<R>,
 ) {
     let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
-    let (mut ticked, mut was_stalled) = (false, false);
+    let mut was_stalled = false;
     loop {
         drop(roles.borrow_and_update());
-        let (mut next, (standing, ticks)) = {
+        let (mut next, standing) = {
             let metrics = metrics.borrow_and_update();
             (status_of(&*metrics), liveness.observe(&metrics))
         };
-        if std::mem::replace(&mut ticked, ticks) != ticks {
-            raft.runtime_config().tick(ticks);
-        }
+        switch_elections(&raft, &liveness);
         let stopped = next.role == Role::Stopped;
         if !stopped && !standing.has_leader() {
             (next.role, next.serving) = (Role::Leaderless, None);
@@ -87,6 +85,16 @@ pub(crate) async fn publish<R: Runtime>(
     });
 }
 
+/// Passes the decision of [`Liveness`] to openraft. Nothing else enables or disables its elections.
+pub(super) fn switch_elections<R: Runtime>(raft: &Raft<R>, liveness: &Liveness<R>) {
+    liveness.with_elections(|elects| {
+        // Each call of `elect` wakes openraft.
+        if raft.runtime_config().is_elect_enabled() != elects {
+            raft.runtime_config().elect(elects);
+        }
+    });
+}
+
 /// Returns a published status updated with the current log bounds.
 pub(super) fn with_present_log<R: Runtime>(raft: &Raft<R>, published: ShardStatus) -> ShardStatus {
     let ShardStatus { last_log_index, purged_log_index, snapshot_index, .. } =
@@ -123,7 +131,7 @@ fn status_of<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> ShardStatus {
         serving,
         term: metrics.current_term,
         voters: membership.voter_ids().map(named).collect(),
-        learners: membership.learner_ids().map(named).collect(),
+        learners: membership.non_write_voter_ids().map(named).collect(),
         applied,
         last_log_index: metrics.last_log_index,
         purged_log_index: metrics.purged.map(|id| id.index),

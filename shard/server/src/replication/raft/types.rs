@@ -26,11 +26,11 @@ pub(crate) type LogId = openraft::LogId<Term>;
 /// The term of a replica, and the candidate that it voted for.
 pub type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
-pub(crate) type StoredMembership = openraft::StoredMembership<Term, u64, Member>;
-pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, Member>;
+pub(crate) type StoredMembership = openraft::StoredMembership<Term, Membership>;
+pub(crate) type EntryPayload = openraft::EntryPayload<Payload, Membership>;
 pub(crate) type Entry = openraft::Entry<Term, EntryPayload>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Term, u64, Member>;
-pub(crate) type Snapshot = openraft::Snapshot<Term, u64, Member, SnapshotHandle>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Term, Membership>;
+pub(crate) type Snapshot = openraft::Snapshot<Term, Membership, SnapshotHandle>;
 
 impl<R: Runtime> RaftTypeConfig for Types<R> {
     type D = Payload;
@@ -40,6 +40,8 @@ impl<R: Runtime> RaftTypeConfig for Types<R> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
     type Payload = EntryPayload;
     type Entry = Entry;
     type AsyncRuntime = R;

@@ -1,7 +1,7 @@
 //! The state that decides when a replica sends heartbeats, campaigns and votes.
 //!
-//! openraft's timer runs only while the replica campaigns. At all other times, the
-//! [node heartbeats](crate::replication::raft::heartbeats::node) keep the group together and evaluate its [`Standing`]. Nothing here
+//! openraft's election timer runs only while the replica campaigns or transfers its leadership. At all other
+//! times, the [node heartbeats](crate::replication::raft::heartbeats::node) keep the group together and evaluate its [`Standing`]. Nothing here
 //! calls openraft: the replica's tasks wait for [`Liveness::changed`] and [`Liveness::heartbeat_due`].
 
 mod follower;
@@ -54,8 +54,8 @@ struct State {
     members: Arc<StoredMembership>,
     /// The turn that the replica has or waits for.
     turn: Option<Prospect>,
-    /// Whether openraft's timer should run.
-    ticks: bool,
+    /// Whether openraft may start elections.
+    elects: bool,
     /// The replica does not campaign before this time.
     campaigns_from: Duration,
     /// The last time at which the group had work.
@@ -125,7 +125,7 @@ impl<R: Runtime> Liveness<R> {
             standing: Standing::Waiting,
             members: Arc::default(),
             turn: None,
-            ticks: false,
+            elects: false,
             campaigns_from: Duration::ZERO,
             active: Duration::ZERO,
             heard: Duration::ZERO,
@@ -157,8 +157,8 @@ impl<R: Runtime> Liveness<R> {
         self.lock().campaigns_from = delay.unwrap_or_default();
     }
 
-    /// Records openraft's state. Returns the standing, and whether openraft's timer should run.
-    pub(crate) fn observe(&self, metrics: &RaftMetrics<Types<R>>) -> (Standing, bool) {
+    /// Records openraft's state. Returns the standing.
+    pub(crate) fn observe(&self, metrics: &RaftMetrics<Types<R>>) -> Standing {
         let (term, members) = (metrics.current_term, &metrics.membership_config);
         let is_voter = metrics.state != ServerState::Learner;
         let role = match (metrics.state, metrics.current_leader) {
@@ -189,7 +189,14 @@ impl<R: Runtime> Liveness<R> {
         // openraft's own changes take effect at once. Only timeouts are rationed.
         let mut losses = usize::from(std::mem::discriminant(&before) != std::mem::discriminant(&state.role));
         self.update(&mut state, &mut losses);
-        (state.standing, state.ticks)
+        state.standing
+    }
+
+    /// Calls `switch` with whether openraft may start elections. The lock is held meanwhile, so that an outdated
+    /// decision never overwrites a newer one.
+    pub(crate) fn with_elections(&self, switch: impl FnOnce(bool)) {
+        let state = self.lock();
+        switch(state.elects);
     }
 
     /// Updates the standing. It stops reporting a leader only while `losses` lasts.
@@ -218,7 +225,7 @@ impl<R: Runtime> Liveness<R> {
         let is_fenced = self.elections.is_stalled(self.links.me().0)
             && self.has_majority(state, |_, node| !self.elections.is_stalled(node));
         let facts = if is_fenced { Facts::Stalled } else { facts };
-        let (mut standing, before) = (Standing::of(facts, &self.options), (state.standing, state.ticks));
+        let (mut standing, before) = (Standing::of(facts, &self.options), (state.standing, state.elects));
         if state.standing.has_leader() && !standing.has_leader() {
             match losses.checked_sub(1) {
                 Some(left) => *losses = left,
@@ -231,8 +238,12 @@ impl<R: Runtime> Liveness<R> {
         }
         let has_turn =
             turn.is_some_and(|turn| self.elections.turns(turn).request(self.group, self.options.seekers));
-        (state.standing, state.ticks) = (standing, has_turn || (standing.campaigns() && !needs_turn));
-        (state.standing, state.ticks) != before
+        // openraft sets the timer of a leader only to abandon a transfer.
+        let leads = state.role.led_term().is_some() && standing != Standing::Stalled;
+        state.elects = (leads || has_turn || (standing.campaigns() && !needs_turn))
+            && self.recovery.get().is_some_and(|recovery| recovery.part() == Part::Campaigns);
+        state.standing = standing;
+        (state.standing, state.elects) != before
     }
 
     /// Returns the prospect of an election, or `None` if no majority is connected.
@@ -277,7 +288,7 @@ impl<R: Runtime> Liveness<R> {
             _ if self.recovery.get().is_some_and(|recovery| recovery.part() < Part::Campaigns) => {
                 "it may have lost entries, and cannot campaign"
             }
-            _ if state.ticks => "it campaigns",
+            _ if state.elects => "it campaigns",
             _ if state.turn.is_some() => "it waits for its turn to campaign",
             _ => "no majority of its voters is connected",
         }

@@ -4,20 +4,19 @@
 //! The group remains available while the leader waits for a successor to qualify. Once openraft starts the
 //! transfer, it rejects reads and writes and sends no heartbeats for the rest of its term. This must not be
 //! undone: the successor is elected without waiting for leases, and the message that triggers its election
-//! may arrive at any later time. So a leader abandons a transfer by moving to the next term, where the late
-//! message has no effect, and campaigning again.
+//! may arrive at any later time. So after an election timeout, openraft abandons a transfer by campaigning for
+//! the next term, where the late message has no effect.
 
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use openraft::RaftMetrics;
-use openraft::raft::VoteRequest;
 use openraft_rt::{Instant as _, WatchReceiver};
 
 use crate::replication::raft::RaftShard;
 use crate::replication::raft::metrics::wait_until;
 use crate::replication::raft::store::state_machine::Raft;
-use crate::replication::raft::types::{LogId, Term, Types, Vote};
+use crate::replication::raft::types::{Types, Vote};
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
@@ -49,7 +48,12 @@ impl<R: Runtime> RaftShard<R> {
         }
         let successor = self.await_successor(candidates, vote, last).await?;
         if let Some(to) = successor {
-            drop(R::spawn(hand_over::<R>(self.raft.clone(), to, self.options.election_max)));
+            drop(R::spawn(hand_over::<R>(
+                self.raft.clone(),
+                vote.leader_id.term,
+                to,
+                self.options.election_max,
+            )));
         }
         let has_next_leader = move |metrics: &RaftMetrics<Types<R>>| {
             metrics.current_term > vote.leader_id.term && metrics.current_leader.is_some()
@@ -70,7 +74,7 @@ impl<R: Runtime> RaftShard<R> {
     /// Ends `term` in favor of `successor`, whether or not it responds, if this replica still leads in that term.
     pub(crate) async fn resign(&self, term: u64, successor: ReplicaId) {
         if self.raft.metrics().borrow_watched().current_term == term {
-            hand_over::<R>(self.raft.clone(), successor, self.options.election_max).await;
+            hand_over::<R>(self.raft.clone(), term, successor, self.options.election_max).await;
         }
     }
 
@@ -132,38 +136,12 @@ impl<R: Runtime> RaftShard<R> {
     }
 }
 
-/// Notifies the voters that `to` is to become leader. Abandons the transfer if the term has not ended after
-/// `deadline`.
-async fn hand_over<R: Runtime>(raft: Raft<R>, to: ReplicaId, deadline: Duration) {
-    if raft.trigger().transfer_leader(to.0).await.is_err() {
-        return;
-    }
-    // openraft handles calls in order, so the transfer cannot belong to a later term than this one.
-    let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
-    if !vote.committed || vote.leader_id.voted_for != raft.metrics().borrow_watched().id {
-        return;
-    }
-    let term = vote.leader_id.term;
-    if let Err(Error::Timeout(_)) = wait_until(&raft, deadline, |metrics| metrics.current_term > term).await {
+/// Notifies the voters that `to` is to become leader, and waits up to `deadline` for the end of `term`.
+async fn hand_over<R: Runtime>(raft: Raft<R>, term: u64, to: ReplicaId, deadline: Duration) {
+    if raft.trigger().transfer_leader(to.0).await.is_ok()
+        && let Err(Error::Timeout(_)) =
+            wait_until(&raft, deadline, |metrics| metrics.current_term > term).await
+    {
         tracing::warn!(term, %to, "leadership transfer timed out; starting an election");
-        abandon(&raft, term, to).await;
-    }
-}
-
-/// Steps down as the leader of `term` and campaigns.
-///
-/// openraft has no call that makes a leader step down, so the leader casts the vote that the successor would
-/// have requested. That vote alone elects no leader: the successor's own request is still checked against the
-/// log. If the replica has moved on in the meantime, the vote is rejected and nothing changes.
-async fn abandon<R: Runtime>(raft: &Raft<R>, term: u64, successor: ReplicaId) {
-    let request = VoteRequest {
-        vote: Vote::new(term + 1, successor.0),
-        last_log_id: Some(LogId { leader_id: Term::new(term), index: u64::MAX }),
-        leadership_transfer: true,
-    };
-    if raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
-        // Use a pre-vote in case the other voters have elected a leader. Fails only if the replica is
-        // stopping.
-        let _ = raft.trigger().elect(true).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Election turns limit how many of a node's replicas seek a leader concurrently.
 //!
 //! After startup or the loss of a node, thousands of replicas may need a leader. Campaigning all at once,
-//! they would slow each other down until no election completes. Most therefore wait with their ticks off;
+//! they would slow each other down until no election completes. Most therefore wait with their timers off;
 //! they still vote, and follow any leader that is elected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

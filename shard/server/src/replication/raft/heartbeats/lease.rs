@@ -10,9 +10,8 @@
 //!   some time, and less than three quarters of that time have passed since the heartbeat was stamped. The
 //!   remaining quarter allows for clock drift.
 //!
-//! openraft's own record cannot be used for this. It credits a reply to the last append with the same
-//! position, which may have been sent much later. It assumes that followers use the leader's election
-//! timeout. Its clock also stops while the machine is suspended.
+//! openraft's own record cannot be used for this. It does not include the node heartbeats, it assumes that followers
+//! use the leader's election timeout, and its clock stops while the machine is suspended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -57,8 +57,7 @@ impl<R: Runtime> Heartbeats<R> {
         };
         let result = match response {
             Some(response) => {
-                let response = response.map_err(|error| error.to_string())?;
-                let result = response.into_stream_result(matched, matched);
+                let result = response.map_err(|error| error.to_string())?;
                 if result.is_ok() {
                     *self.durable.lock().unpoisoned() = Some(vote);
                 }

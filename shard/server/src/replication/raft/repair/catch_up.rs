@@ -9,6 +9,7 @@ use super::incomplete::{Part, Trust};
 use crate::replication::ShardState;
 use crate::replication::raft::heartbeats::older_nodes;
 use crate::replication::raft::shard::RaftShard;
+use crate::replication::raft::status;
 use crate::runtime::Runtime;
 use crate::state::Position;
 
@@ -59,18 +60,11 @@ impl<R: Runtime> RaftShard<R> {
         if self.has_caught_up() || !self.recovery.set_restored() {
             return false;
         }
-        self.raft.runtime_config().elect(false);
-        let (raft, recovery, votes_from) = (self.raft.clone(), self.recovery.clone(), self.votes_from);
+        self.stop_campaigning();
+        let (raft, recovery) = (self.raft.clone(), self.recovery.clone());
         let waking = older_nodes::wake_until_caught_up(raft.clone(), self.liveness.clone(), recovery.clone());
         let rejoining = async move {
-            let electing = async {
-                if let Some(start) = votes_from {
-                    R::sleep_until(start).await;
-                }
-                recovery.campaigns().await;
-                raft.runtime_config().elect(true);
-            };
-            futures_util::future::join3(recovery.follow(raft.clone()), electing, waking).await;
+            futures_util::future::join(recovery.follow(raft), waking).await;
         };
         let stop = self.stop.clone();
         self.tasks.lock().unpoisoned().push(R::spawn(async move {
@@ -106,7 +100,13 @@ impl<R: Runtime> RaftShard<R> {
     /// Stops this replica from following and voting: the group has abandoned its history.
     pub(crate) fn set_forked(&self) {
         self.recovery.set_forked();
-        self.raft.runtime_config().elect(false);
+        self.stop_campaigning();
+    }
+
+    /// Applies a lowered [`Part`] now, instead of at the next node heartbeat.
+    fn stop_campaigning(&self) {
+        self.liveness.evaluate(&mut 0);
+        status::switch_elections(&self.raft, &self.liveness);
     }
 
     /// Returns the last log entry at the time the replica started.

@@ -15,7 +15,6 @@ use std::sync::{Mutex, OnceLock};
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::RaftMetrics;
 use openraft_rt::WatchReceiver;
-use tokio::sync::Notify;
 
 use crate::replication::raft::store::state_machine::Raft;
 use crate::replication::raft::types::{Types, position};
@@ -55,8 +54,6 @@ pub(crate) struct Recovery {
     pub(crate) target: OnceLock<u64>,
     reached: AtomicBool,
     part: Mutex<Part>,
-    /// Unlike a watch channel, it wakes its waiters in a fixed order, which the simulation needs.
-    raised: Notify,
     trust: Mutex<Trust>,
 }
 
@@ -66,7 +63,6 @@ impl Recovery {
             target: OnceLock::new(),
             reached: AtomicBool::new(false),
             part: Mutex::new(part),
-            raised: Notify::new(),
             trust: Mutex::new(Trust::Any),
         }
     }
@@ -116,18 +112,6 @@ impl Recovery {
     pub(crate) fn raise(&self, part: Part) {
         let mut present = self.part.lock().unpoisoned();
         *present = part.max(*present);
-        self.raised.notify_waiters();
-    }
-
-    /// Completes when the replica may campaign.
-    pub(crate) async fn campaigns(&self) {
-        loop {
-            let raised = self.raised.notified();
-            if *self.part.lock().unpoisoned() == Part::Campaigns {
-                return;
-            }
-            raised.await;
-        }
     }
 
     /// Returns whether the replica has applied everything that a leader had committed at first contact. Once

@@ -115,18 +115,13 @@ impl<R: Runtime> RaftLogReader<Types<R>> for Log<R> {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, READ_BYTES).await?;
-        // openraft may purge entries that a stream is about to read, and would then send an append with a
-        // gap. Given no entries, it sends a heartbeat and retries.
-        Ok(
-            if entries
-                .first()
-                .is_some_and(|first| first.log_id.index == start || planted(Bug::AppendAcrossPurge))
-            {
-                entries
-            } else {
-                Vec::new()
-            },
-        )
+        // openraft purges no entry that a stream may read, and does not check for a gap before it sends.
+        match entries.first() {
+            Some(first) if first.log_id.index != start => {
+                Err(io::Error::other(format!("log entry {start} was purged while it was being replicated")))
+            }
+            _ => Ok(entries),
+        }
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -216,7 +211,8 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for Log<R> {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let upto = position(&upto);
         let Some(restorable) = self.restorable.get() else { return Ok(()) };
-        let clamped: LogPosition = if restorable.index < upto.index { restorable } else { upto };
+        let clamped: LogPosition =
+            if restorable.index < upto.index || planted(Bug::AppendAcrossPurge) { restorable } else { upto };
         if self.storage.state().purged.is_some_and(|purged| purged.index >= clamped.index) {
             return Ok(());
         }

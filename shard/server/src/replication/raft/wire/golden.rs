@@ -102,15 +102,26 @@ fn append_encoding_is_stable_and_round_trips() {
 }
 
 #[test]
-fn other_messages_round_trip() {
-    let vote = VoteRequest::<Types<Rt>> {
-        vote: Vote::new(3, 1),
-        last_log_id: Some(at(2, 9)),
-        leadership_transfer: true,
-    };
-    let (_, body) = Header::decode(message::encode_vote_request(header(Kind::Vote), &vote)).unwrap();
-    assert_eq!(message::decode_vote_request::<Rt>(body).unwrap(), vote);
+fn the_vote_request_of_a_transfer_overrides_only_the_lease_of_the_previous_term() {
+    let leader = Vote::new_committed(2, 7);
+    for leadership_transfer_from in [None, Some(leader)] {
+        let sent = VoteRequest::<Types<Rt>> {
+            vote: Vote::new(3, 1),
+            last_log_id: Some(at(2, 9)),
+            leadership_transfer_from,
+        };
+        let bytes = message::encode_vote_request(header(Kind::Vote), &sent);
+        assert_eq!(bytes.last(), Some(&u8::from(leadership_transfer_from.is_some())));
+        let received = message::decode_vote_request(Header::decode(bytes).unwrap().1).unwrap();
+        assert_eq!(received.request(leader), sent);
+        for other in [Vote::new_committed(1, 7), Vote::new_committed(3, 7), Vote::new(2, 7)] {
+            assert_eq!(received.request::<Rt>(other).leadership_transfer_from, None);
+        }
+    }
+}
 
+#[test]
+fn other_messages_round_trip() {
     let meta = SnapshotMeta { last_log_id: Some(at(2, 9)), last_membership: membership() };
     let install = Install { vote: Vote::new_committed(3, 1), id: Uuid::from_u128(8), stored_bytes: 5, meta };
     let (_, body) = Header::decode(message::encode_install(header(Kind::Install), &install)).unwrap();
@@ -186,7 +197,7 @@ proptest! {
         let body = || Bytes::from(body.clone());
         // The results are irrelevant; the decoders only must not panic.
         let _ = message::decode_append::<Rt>(reader());
-        let _ = message::decode_vote_request::<Rt>(reader());
+        let _ = message::decode_vote_request(reader());
         let _ = message::decode_transfer::<Rt>(reader());
         let _ = message::decode_install(reader()).map(drop);
         let _ = message::decode_pull(reader()).map(drop);

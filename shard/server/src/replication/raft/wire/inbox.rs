@@ -11,11 +11,11 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use odgm_transport::link::ReplyToken;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft_rt::Instant;
+use openraft::raft::AppendEntriesRequest;
+use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::mpsc;
 
-use super::message::{self, Kind};
+use super::message::{self, Candidacy, Kind};
 use super::router::Request;
 use crate::replication::raft::election::liveness::Liveness;
 use crate::replication::raft::heartbeats::replies::Heartbeats;
@@ -197,20 +197,8 @@ impl<R: Runtime> RpcHandler<R> {
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
-            Kind::Vote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
-                Ok(request) => match self.raft.vote(request).await {
-                    Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
-                    Err(error) => Err(error.to_string()),
-                },
-                Err(malformed) => Err(malformed.to_string()),
-            },
-            Kind::PreVote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
-                Ok(request) => match self.raft.pre_vote(request).await {
-                    Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
-                    Err(error) => Err(error.to_string()),
-                },
+            Kind::Vote | Kind::PreVote => match message::decode_vote_request(body) {
+                Ok(candidacy) => self.vote(header.kind, candidacy).await,
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Transfer => match message::decode_transfer(body) {
@@ -251,12 +239,25 @@ impl<R: Runtime> RpcHandler<R> {
         }
     }
 
+    async fn vote(&self, kind: Kind, candidacy: Candidacy) -> Result<Bytes, String> {
+        if self.withholds_vote(candidacy) {
+            return Err("vote withheld".to_owned());
+        }
+        let request = candidacy.request(self.raft.metrics().borrow_watched().vote);
+        let response = match kind {
+            Kind::PreVote => self.raft.pre_vote(request).await,
+            _ => self.raft.vote(request).await,
+        };
+        let response = response.map_err(|error| error.to_string())?;
+        Ok(with_own_clock::<R>(&message::encode_vote_response(&response)))
+    }
+
     /// Leases granted before startup are not persisted, so the replica honors them by not voting until they
     /// would have expired. A replica that may be missing entries does not vote at all.
-    fn withholds_vote(&self, request: &VoteRequest<Types<R>>) -> bool {
+    fn withholds_vote(&self, candidacy: Candidacy) -> bool {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
         self.recovery.part() < Part::Votes
-            || (holds_lease && !request.leadership_transfer)
-            || !self.liveness.may_vote(request.leadership_transfer)
+            || (holds_lease && !candidacy.is_transfer)
+            || !self.liveness.may_vote(candidacy.is_transfer)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use odgm_shard_protocol::object::GroupId;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use uuid::Uuid;
@@ -143,18 +143,19 @@ pub(crate) fn decode_append<R: Runtime>(
     Ok((stream, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }))
 }
 
-pub(crate) fn encode_append_result<R: Runtime>(result: &StreamAppendResult<Types<R>>) -> Bytes {
+pub(crate) fn encode_append_result<R: Runtime>(result: &AppendResult<Types<R>>) -> Bytes {
     let mut bytes = BytesMut::with_capacity(18);
     match result {
         Ok(matched) => {
             bytes.put_u8(0);
             put_optional_log_id(&mut bytes, matched.as_ref());
         }
-        Err(StreamAppendError::Conflict(id)) => {
+        // The format has no field for the hint. Without one, the leader finds the common entry by bisection.
+        Err(AppendError::Conflict { log_id: id, hint: _ }) => {
             bytes.put_u8(1);
             put_log_id(&mut bytes, id);
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             bytes.put_u8(2);
             put_vote(&mut bytes, vote);
         }
@@ -187,12 +188,12 @@ pub(crate) fn with_promise(result: &Bytes, promise: Duration) -> Bytes {
 /// Decodes an append result, and the promise if the follower made one.
 pub(crate) fn decode_append_result<R: Runtime>(
     bytes: Bytes,
-) -> Result<(StreamAppendResult<Types<R>>, Option<Duration>), Malformed> {
+) -> Result<(AppendResult<Types<R>>, Option<Duration>), Malformed> {
     let mut reader = Reader(bytes);
     let result = match reader.u8()? {
         0 => Ok(reader.optional_log_id()?),
-        1 => Err(StreamAppendError::Conflict(reader.log_id()?)),
-        2 => Err(StreamAppendError::HigherVote(reader.vote()?)),
+        1 => Err(AppendError::Conflict { log_id: reader.log_id()?, hint: None }),
+        2 => Err(AppendError::HigherVote(reader.vote()?)),
         _ => return Err(Malformed("append response")),
     };
     let promise = if reader.0.is_empty() { None } else { Some(Duration::from_millis(reader.u32()?.into())) };
@@ -204,18 +205,34 @@ pub(crate) fn encode_vote_request<R: Runtime>(header: Header, request: &VoteRequ
     let mut bytes = header.start(40);
     put_vote(&mut bytes, &request.vote);
     put_optional_log_id(&mut bytes, request.last_log_id.as_ref());
-    bytes.put_u8(u8::from(request.leadership_transfer));
+    bytes.put_u8(u8::from(request.leadership_transfer_from.is_some()));
     bytes.freeze()
 }
 
-pub(crate) fn decode_vote_request<R: Runtime>(mut body: Reader) -> Result<VoteRequest<Types<R>>, Malformed> {
-    let request = VoteRequest {
-        vote: body.vote()?,
-        last_log_id: body.optional_log_id()?,
-        leadership_transfer: body.flag()?,
-    };
+/// A vote request as it is sent. That of a transfer does not name the leader that asked for the election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: Vote,
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) is_transfer: bool,
+}
+
+impl Candidacy {
+    /// Returns the request for a replica whose vote is `own`. A successor campaigns in the term after that of its
+    /// leader, and a term has one leader, so the term identifies the leader whose lease the request overrides.
+    pub(crate) fn request<R: Runtime>(self, own: Vote) -> VoteRequest<Types<R>> {
+        let follows_own =
+            own.committed && own.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        let leadership_transfer_from = (self.is_transfer && follows_own).then_some(own);
+        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
+    }
+}
+
+pub(crate) fn decode_vote_request(mut body: Reader) -> Result<Candidacy, Malformed> {
+    let candidacy =
+        Candidacy { vote: body.vote()?, last_log_id: body.optional_log_id()?, is_transfer: body.flag()? };
     body.finish()?;
-    Ok(request)
+    Ok(candidacy)
 }
 
 pub(crate) fn encode_vote_response<R: Runtime>(response: &VoteResponse<Types<R>>) -> Bytes {

@@ -24,7 +24,7 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes};
@@ -34,7 +34,6 @@ use super::message::{self, Header, Install, InstallState, Kind};
 use super::pipeline::{Committed, Pipeline, PipelineOptions, Sent};
 use super::router::RaftRouter;
 use crate::replication::raft::election::liveness::{HeartbeatRoute, Liveness};
-use crate::replication::raft::heartbeats::slow::HeartbeatsInFlight;
 use crate::replication::raft::store::snapshot::SnapshotHandle;
 use crate::replication::raft::types::{Member, Snapshot, Types};
 use crate::runtime::{Runtime, unix_ms};
@@ -74,7 +73,6 @@ impl<R: Runtime> Network<R> {
             committed: self.committed.clone(),
             window_bytes: self.window_bytes,
             liveness: self.liveness.clone(),
-            heartbeats: HeartbeatsInFlight::new(self.liveness.options.election_max),
             streams: self.streams.clone(),
         }
     }
@@ -104,7 +102,6 @@ pub(crate) struct Peer<R: Runtime> {
     window_bytes: usize,
     committed: Committed,
     liveness: Arc<Liveness<R>>,
-    heartbeats: Arc<HeartbeatsInFlight<R>>,
     streams: Arc<AtomicU64>,
 }
 
@@ -148,7 +145,7 @@ impl<R: Runtime> Peer<R> {
         request: &VoteRequest<Types<R>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
-        if !self.liveness.may_request_vote(request.leadership_transfer) {
+        if !self.liveness.may_request_vote(request.leadership_transfer_from.is_some()) {
             return Err(RPCError::Unreachable(Unreachable::from_string("this replica follows a leader")));
         }
         let message = message::encode_vote_request(self.header(kind), request);
@@ -181,13 +178,13 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
         _: RPCOption,
     ) -> openraft::base::BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>>, RPCError<Types<R>>>,
+        Result<BoxStream<'s, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>, RPCError<Types<R>>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
         let beats = self.kind == Kind::Heartbeat;
-        let timeout = if beats { self.heartbeats.timeout } else { APPEND_TIMEOUT };
+        let timeout = if beats { self.liveness.options.election_max } else { APPEND_TIMEOUT };
         let class = if beats { Class::Control } else { Class::Log };
         let rounds = (!beats).then(|| self.router.rounds(ROUND));
         let flow = PipelineOptions { window_bytes: self.window_bytes, rounds };
@@ -221,13 +218,12 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
                 let result = result.and_then(message::decode_append_result);
                 let (result, promise) =
                     result.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-                if matches!(result, Ok(_) | Err(StreamAppendError::Conflict(_))) {
+                if matches!(result, Ok(_) | Err(AppendError::Conflict { .. })) {
                     liveness.acknowledgements.record(target, term, stamp, promise);
                 }
                 Ok(result)
             };
-            let answer: BoxFuture<'static, _> = Box::pin(answer);
-            Sent { bytes, answer: if beats { peer.heartbeats.add(answer) } else { answer } }
+            Sent { bytes, answer: Box::pin(answer) }
         };
         let pipeline = Pipeline::<R, _, _>::new(flow, peer.committed.clone(), input, transmit);
         Box::pin(async move {

@@ -20,7 +20,7 @@ use odgm_shard_protocol::pace::Depth;
 use odgm_transport::timer::BoxFuture;
 use openraft::alias::LogIdOf;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft_rt::Instant;
 
 use crate::replication::raft::heartbeats::rounds::Rounds;
@@ -36,7 +36,7 @@ const REQUEST_BYTES: usize = 512;
 pub(crate) type Committed = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// The reply to an append, or the RPC error.
-pub(crate) type Answer<R> = Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>;
+pub(crate) type Answer<R> = Result<AppendResult<Types<R>>, RPCError<Types<R>>>;
 
 type Append<R> = AppendEntriesRequest<Types<R>>;
 
@@ -81,6 +81,9 @@ pub(crate) struct Pipeline<R: Runtime, S, T> {
     options: PipelineOptions<R>,
     /// `None` once the input stream has ended.
     input: Option<S>,
+    /// Whether the input may be reading the log. It is then polled even if the window has filled since, because a
+    /// purge, and every command of openraft after it, waits for that read.
+    awaits_input: bool,
     transmit: T,
     held: Option<Held<R>>,
     waiting: VecDeque<Waiting<R>>,
@@ -108,6 +111,7 @@ where
         Pipeline {
             options,
             input: Some(input),
+            awaits_input: false,
             transmit,
             held: None,
             waiting: VecDeque::new(),
@@ -123,11 +127,6 @@ where
     pub(crate) async fn next(&mut self) -> Option<Answer<R>> {
         loop {
             match self.event().await {
-                Event::Input(Some(request)) if skips_entries::<R>(&request) => {
-                    self.input = None;
-                    self.release();
-                    self.send(request);
-                }
                 Event::Input(Some(request)) => self.accept(request),
                 Event::Input(None) => {
                     self.input = None;
@@ -160,11 +159,14 @@ where
             {
                 return Poll::Ready(Event::Answer(answer));
             }
-            if self.bytes < self.options.window_bytes
+            if (self.awaits_input || self.bytes < self.options.window_bytes)
                 && let Some(input) = &mut self.input
-                && let Poll::Ready(request) = input.poll_next_unpin(context)
             {
-                return Poll::Ready(Event::Input(request));
+                let request = input.poll_next_unpin(context);
+                self.awaits_input = request.is_pending();
+                if request.is_ready() {
+                    return request.map(Event::Input);
+                }
             }
             match &mut self.held {
                 Some(held) => held.round.as_mut().poll(context).map(|()| Event::Round),
@@ -228,14 +230,6 @@ where
         self.bytes += sent.bytes;
         self.waiting.push_back(Waiting { sent, since: R::Instant::now(), is_empty });
     }
-}
-
-/// Returns whether an append is empty although committed entries follow it, as when they were purged.
-///
-/// This ends the stream. openraft may have sent a snapshot since the stream began, but it switches to the entries
-/// after the snapshot only when the stream ends or has caught up. It would try to read the purged entries forever.
-fn skips_entries<R: Runtime>(request: &Append<R>) -> bool {
-    request.entries.is_empty() && request.prev_log_id < request.leader_commit
 }
 
 /// Returns whether `next` starts where `first` ends.

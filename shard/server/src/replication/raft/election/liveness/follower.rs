@@ -63,7 +63,8 @@ impl<R: Runtime> Liveness<R> {
     pub(crate) fn suspect_leader(&self) -> bool {
         self.lock().suspects_leader = true;
         self.evaluate(&mut 0);
-        self.lock().ticks
+        let state = self.lock();
+        state.elects && state.standing.campaigns()
     }
 
     fn note_contact(&self, state: &mut State) {

@@ -230,20 +230,6 @@ async fn appends_with_a_gap_are_not_merged() {
     assert_eq!(follower.has(), [1, 2]);
 }
 
-#[tokio::test]
-async fn stream_ends_when_its_next_entries_were_purged() {
-    let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER);
-    for _ in 0..2 {
-        input.send(Request { leader_commit: Some(at(9)), ..append(5, 0) }).unwrap();
-    }
-    stir(&mut pipeline).await;
-    assert_eq!(follower.has(), [0]);
-    follower.answer(matched(5));
-    assert_eq!(index(pipeline.next().await), 5);
-    assert!(pipeline.next().await.is_none());
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_follower_with_a_slow_disk_is_not_spare() {
     let follower = Follower::default();
@@ -257,4 +243,21 @@ async fn a_follower_with_a_slow_disk_is_not_spare() {
     input.send(append(COMMITTED, 1)).unwrap();
     stir(&mut pipeline).await;
     assert_eq!(follower.has(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_the_input_completes_although_held_entries_fill_the_window() {
+    let follower = Follower::default();
+    let (input, mut pipeline) = pipeline(&follower, Duration::from_millis(25));
+    pipeline.is_spare = true;
+    input.send(append(COMMITTED, 100)).unwrap();
+    stir(&mut pipeline).await;
+    tokio::time::advance(Duration::from_millis(30)).await;
+    stir(&mut pipeline).await;
+    assert_eq!(follower.has(), [100]);
+    pipeline.is_spare = false;
+    input.send(append(COMMITTED + 100, 1)).unwrap();
+    input.send(append(COMMITTED + 101, 1)).unwrap();
+    stir(&mut pipeline).await;
+    assert_eq!(follower.has(), [100, 1], "no further read begins");
 }
