@@ -8,6 +8,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
+use odgm_shard_server::cluster::{Replication, ShardRecord};
+use odgm_shard_server::replication::{Opened, ReplicaParts, ShardFactory};
 use odgm_shard_server::runtime::{JoinError, Runtime, ntp64};
 use odgm_transport::timer::{BoxFuture, Timer};
 use openraft_rt::{AsyncRuntime, OptionalSend};
@@ -36,6 +38,27 @@ impl SimulatedRuntime {
     pub fn with_seed(seed: u64) -> Self {
         world::begin(seed);
         SimulatedRuntime(())
+    }
+
+    /// Returns how often the tasks of this world were polled.
+    pub fn polls() -> u64 {
+        world::trace().1
+    }
+
+    /// Returns the timer for networks and links that belong to no process.
+    pub fn timer() -> Arc<dyn Timer> {
+        Arc::new(LifeTimer(None))
+    }
+
+    /// Calls [`ShardFactory::open`] from this crate, so that its tests do not compile openraft again.
+    #[inline(never)]
+    pub fn open_replica(
+        factory: &ShardFactory<Self>,
+        kind: Replication,
+        parts: ReplicaParts,
+        shard: ShardRecord,
+    ) -> BoxFuture<'static, odgm_shard_server::Result<Opened<Self>>> {
+        factory.open(kind, parts, shard)
     }
 }
 

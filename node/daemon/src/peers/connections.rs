@@ -91,7 +91,7 @@ pub(crate) async fn follow(links: Arc<Links>, liveness: Arc<Liveness>, session: 
 mod tests {
     use std::time::Duration;
 
-    use odgm_shard_server::runtime::TokioRuntime;
+    use odgm_shard_server::runtime::CoreRuntime;
     use odgm_transport::link::LinkOptions;
     use odgm_transport::options::SessionOptions;
     use odgm_transport::timer::TokioTimer;
@@ -114,9 +114,9 @@ mod tests {
             let receiver = liveness.clone();
             links.serve(Arc::new(move |incoming| drop(receiver.receive(incoming))));
             let running = liveness.clone();
-            tokio::spawn(async move {
-                running.run::<TokioRuntime>(|| Duration::from_millis(200), || false).await
-            });
+            tokio::spawn(
+                async move { running.run::<CoreRuntime>(|| Duration::from_millis(200), || false).await },
+            );
             liveness
         });
         other_liveness.update(|own| own.session = Some(other.id()));

@@ -227,14 +227,14 @@ mod tests {
     use openraft_rt::AsyncRuntime;
 
     use super::*;
-    use crate::runtime::TokioRuntime;
+    use crate::runtime::CoreRuntime;
     use crate::state::{Condition, ObjectTable};
 
     #[test]
     fn write_rejected_for_capacity_does_not_count_toward_the_rate_limit() {
         let table = ObjectTable::open(Arc::new(MemoryData::new(u64::MAX))).unwrap();
         let quota = Quota { bytes: Some(100), writes_per_second: Some(1), ..Quota::default() };
-        let rate = WriteRate::<<TokioRuntime as AsyncRuntime>::Instant>::default();
+        let rate = WriteRate::<<CoreRuntime as AsyncRuntime>::Instant>::default();
         let put = |bytes: usize| {
             let value = Value { payload: vec![0; bytes].into(), ..Value::default() };
             let key = "robots/7".parse().unwrap();

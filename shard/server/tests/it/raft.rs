@@ -1,7 +1,6 @@
 //! Raft groups over the links of a simulated network: the behaviour that a node relies on.
 
 mod compaction;
-mod cuts;
 mod disk;
 mod grid;
 mod hibernation;

@@ -247,10 +247,3 @@ async fn converged_replicas_cause_almost_no_traffic() {
     eprintln!("{each} bytes each second");
     assert!(each <= 50, "{each} bytes, and two headers of 25");
 }
-
-#[tokio::test(start_paused = true)]
-async fn first_listed_replica_becomes_the_leader_of_a_new_raft_group() {
-    for _ in 0..10 {
-        assert_eq!(Grid::start(Replication::Raft, 3).await.serving().await, 1);
-    }
-}

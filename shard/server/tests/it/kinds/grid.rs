@@ -11,8 +11,9 @@ use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard_server::replication::mst::{MST_MESSAGE, MstRouter, MstShard};
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShardOptions, ReplicaData};
 use odgm_shard_server::replication::{Opened, ReplicaParts, Role, ShardFactory, ShardState, WriteOptions};
-use odgm_shard_server::runtime::TokioRuntime;
+use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::{Budget, EventManager, Limits, ObjectShard, ShardParts};
+use odgm_shard_server::start;
 use odgm_shard_server::state::{Change, Settings};
 use odgm_storage::data::memory::MemoryData;
 use odgm_storage::disk::RealDisk;
@@ -40,14 +41,14 @@ struct Stores {
 
 pub(crate) struct Node {
     pub(crate) links: Arc<Links>,
-    pub(crate) replica: Opened<TokioRuntime>,
+    pub(crate) replica: Opened<CoreRuntime>,
     pub(crate) changes: Arc<Mutex<Vec<Change>>>,
     events: Arc<EventManager>,
     stores: Stores,
 }
 
 impl Node {
-    pub(crate) fn mst(&self) -> &Arc<MstShard<TokioRuntime>> {
+    pub(crate) fn mst(&self) -> &Arc<MstShard<CoreRuntime>> {
         self.replica.mst.as_ref().unwrap()
     }
 }
@@ -112,7 +113,7 @@ impl Grid {
         let epoch = self.epochs.fetch_add(1, Ordering::Relaxed);
         let options = LinkOptions::new("test", PeerId(node), name(node), epoch);
         let links = Links::open(session, self.timer.clone(), options).unwrap();
-        let raft_router = RaftRouter::<TokioRuntime>::new(links.clone());
+        let raft_router = RaftRouter::<CoreRuntime>::new(links.clone());
         let mst_router = MstRouter::new(links.clone());
         let (raft, mst) = (raft_router.clone(), mst_router.clone());
         links.serve(Arc::new(move |incoming: Incoming| match incoming.payload.first() {
@@ -146,7 +147,7 @@ impl Grid {
                 published(changes);
             }),
         };
-        let replica = factory.open(self.kind, parts, self.shard.clone()).await.unwrap();
+        let replica = start::replica(&factory, self.kind, parts, self.shard.clone()).await.unwrap();
         self.nodes.insert(node, Node { links, replica, changes, events, stores });
     }
 
@@ -166,7 +167,7 @@ impl Grid {
         &self,
         node: u64,
         settings: watch::Receiver<Settings>,
-    ) -> Arc<ObjectShard<TokioRuntime>> {
+    ) -> Arc<ObjectShard<CoreRuntime>> {
         let parts = ShardParts {
             root: "odgm".into(),
             collection: CollectionName::parse("users").unwrap(),
@@ -181,7 +182,7 @@ impl Grid {
             events: self.nodes[&node].events.clone(),
             session: (self.sessions)(&format!("clients-{}", name(node))),
         };
-        ObjectShard::start(parts).unwrap()
+        start::object_shard(parts).unwrap()
     }
 
     pub(crate) fn state(&self, node: u64) -> Arc<dyn ShardState> {

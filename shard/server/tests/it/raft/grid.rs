@@ -10,7 +10,8 @@ use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, NodeId, ObjectId, ObjectKey, ReplicaId, Value};
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShard, RaftShardOptions, ReplicaData};
 use odgm_shard_server::replication::{ReplicaParts, Role, ShardState, ShardStatus};
-use odgm_shard_server::runtime::TokioRuntime;
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::start;
 use odgm_shard_server::state::{Command, Condition, Operation, Outcome};
 use odgm_shard_server::{Error, Result};
 use odgm_storage::data::DataStoreOptions;
@@ -30,7 +31,7 @@ use super::disk::HeldDisk;
 pub(crate) const GROUP: GroupId = GroupId(7);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) type Shard = RaftShard<TokioRuntime>;
+pub(crate) type Shard = RaftShard<CoreRuntime>;
 
 /// Storage backend of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +51,7 @@ struct Stores {
 
 pub(crate) struct Node {
     pub(crate) links: Arc<Links>,
-    pub(crate) router: Arc<RaftRouter<TokioRuntime>>,
+    pub(crate) router: Arc<RaftRouter<CoreRuntime>>,
     pub(crate) shard: Arc<Shard>,
     stores: Stores,
     pub(crate) changes: Arc<Mutex<Vec<u64>>>,
@@ -111,7 +112,7 @@ impl Grid {
         let epoch = self.epochs.fetch_add(1, Ordering::Relaxed);
         let options = LinkOptions::new("test", PeerId(node), name(node), epoch);
         let links = Links::open(session, self.timer.clone(), options).unwrap();
-        let router = RaftRouter::<TokioRuntime>::new(links.clone());
+        let router = RaftRouter::<CoreRuntime>::new(links.clone());
         let receiving = router.clone();
         links.serve(Arc::new(move |incoming: Incoming| receiving.receive(incoming)));
 
@@ -151,7 +152,7 @@ impl Grid {
             }),
             tombstones: Duration::ZERO,
         };
-        let shard = RaftShard::start(parts, router.clone(), self.options.clone()).await.unwrap();
+        let shard = start::raft_shard(parts, router.clone(), self.options.clone()).await.unwrap();
         self.nodes.insert(node, Node { links, router, shard, stores, changes, disk });
     }
 

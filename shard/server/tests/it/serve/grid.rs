@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, NodeId, Partition};
 use odgm_shard_server::replication::Role;
-use odgm_shard_server::runtime::TokioRuntime;
+use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::{Budget, EventManager, Limits, ObjectShard, ShardParts};
+use odgm_shard_server::start;
 use odgm_shard_server::state::Settings;
 use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
@@ -33,7 +34,7 @@ pub(crate) type Numbers = (u8, u64, u64, u64, u64, Vec<u8>, Vec<u8>);
 
 pub(crate) struct Replica {
     pub(crate) state: Arc<SingleCopy>,
-    pub(crate) shard: Arc<ObjectShard<TokioRuntime>>,
+    pub(crate) shard: Arc<ObjectShard<CoreRuntime>>,
 }
 
 pub(crate) struct Grid {
@@ -82,7 +83,7 @@ impl Grid {
                 None => EventManager::new(true),
             };
             let state = SingleCopy::new(setup.role, events.sink());
-            let shard = ObjectShard::start(ShardParts {
+            let shard = start::object_shard(ShardParts {
                 root: "odgm".into(),
                 collection: CollectionName::parse("users").unwrap(),
                 partition: Partition(partition),

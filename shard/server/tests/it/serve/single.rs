@@ -8,7 +8,7 @@ use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::{
     Capabilities, ChangeSink, LogTime, MaintainedBy, Role, ShardState, ShardStatus,
 };
-use odgm_shard_server::runtime::{Runtime, TokioRuntime};
+use odgm_shard_server::runtime::{CoreRuntime, Runtime};
 use odgm_shard_server::state::{
     Batch, Command, HistoryBounds, Input, ObjectTable, ObjectView, Operation, Outcome, Position, Upkeep,
     ViewSource,
@@ -95,8 +95,7 @@ impl SingleCopy {
     pub(crate) fn apply(&self, command: Command) -> Outcome {
         let mut table = self.table.lock().unwrap();
         let index = table.applied().map_or(0, |applied| applied.index) + 1;
-        let batch =
-            Batch { time: TokioRuntime::wall_clock(), rid_window_ms: 60_000, commands: vec![command] };
+        let batch = Batch { time: CoreRuntime::wall_clock(), rid_window_ms: 60_000, commands: vec![command] };
         let position = Position { term: 1, index };
         let mut applied = table.apply(vec![(position, Input::Batch(batch))]).unwrap();
         (self.sink)(applied.changes);
@@ -147,7 +146,7 @@ impl ShardState for Shared {
     }
 
     fn log_time(&self) -> LogTime {
-        LogTime::steady(TokioRuntime::wall_clock())
+        LogTime::steady(CoreRuntime::wall_clock())
     }
 
     fn status(&self) -> watch::Receiver<ShardStatus> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::EntryName;
 use odgm_shard_server::replication::Role;
-use odgm_shard_server::runtime::{Runtime, TokioRuntime, unix_ms};
+use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard_server::state::{IndexSource, IndexSpec, Settings};
 use tokio::sync::watch;
 use zenoh::sample::SampleKind;
@@ -13,7 +13,7 @@ use super::events::{next, subscribe};
 use super::grid::{Grid, Setup, numbers};
 
 fn now_ms() -> u64 {
-    unix_ms(TokioRuntime::wall_clock())
+    unix_ms(CoreRuntime::wall_clock())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,9 +23,9 @@ use super::state_machine::{ReplicaState, StateMachine};
 use crate::replication::raft::ReplicaData;
 use crate::replication::raft::heartbeats::clocks::VoterClocks;
 use crate::replication::raft::types::Types;
-use crate::runtime::TokioRuntime;
+use crate::runtime::CoreRuntime;
 
-type Rt = TokioRuntime;
+type Rt = CoreRuntime;
 
 #[derive(Clone, Copy)]
 enum LogKind {

@@ -17,10 +17,10 @@ use crate::replication::raft::types::{
     Entry, EntryPayload, LogId, Member, Membership, Payload, SnapshotMeta, StoredMembership, Term, Types,
     Vote,
 };
-use crate::runtime::TokioRuntime;
+use crate::runtime::CoreRuntime;
 use crate::state::{Batch, Command, Operation};
 
-type Rt = TokioRuntime;
+type Rt = CoreRuntime;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

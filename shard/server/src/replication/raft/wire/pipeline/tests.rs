@@ -9,10 +9,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 use crate::replication::raft::types::{Entry, LogId, Payload, Term, Vote};
-use crate::runtime::TokioRuntime;
+use crate::runtime::CoreRuntime;
 
-type Request = AppendEntriesRequest<Types<TokioRuntime>>;
-type Reply = oneshot::Sender<Answer<TokioRuntime>>;
+type Request = AppendEntriesRequest<Types<CoreRuntime>>;
+type Reply = oneshot::Sender<Answer<CoreRuntime>>;
 
 const NEVER: Duration = Duration::from_secs(3600);
 const ROUND: Duration = Duration::from_millis(30);
@@ -34,11 +34,11 @@ fn append(prev: u64, entries: u64) -> Request {
     }
 }
 
-fn matched(index: u64) -> Answer<TokioRuntime> {
+fn matched(index: u64) -> Answer<CoreRuntime> {
     Ok(Ok(Some(at(index))))
 }
 
-fn index(answer: Option<Answer<TokioRuntime>>) -> u64 {
+fn index(answer: Option<Answer<CoreRuntime>>) -> u64 {
     answer.unwrap().unwrap().unwrap().unwrap().index
 }
 
@@ -50,7 +50,7 @@ type Unanswered = (usize, Option<u64>, Reply);
 struct Follower(Arc<Mutex<VecDeque<Unanswered>>>);
 
 impl Follower {
-    fn take(&self, request: Request) -> Sent<TokioRuntime> {
+    fn take(&self, request: Request) -> Sent<CoreRuntime> {
         let (reply, answer) = oneshot::channel();
         let commit = request.leader_commit.map(|commit| commit.index);
         let bytes = request.entries.len();
@@ -69,14 +69,14 @@ impl Follower {
         self.0.lock().unwrap().iter().map(|(_, commit, _)| *commit).collect()
     }
 
-    fn answer(&self, answer: Answer<TokioRuntime>) {
+    fn answer(&self, answer: Answer<CoreRuntime>) {
         let (.., reply) = self.0.lock().unwrap().pop_front().unwrap();
         assert!(reply.send(answer).is_ok());
     }
 }
 
 type Piped =
-    Pipeline<TokioRuntime, BoxStream<'static, Request>, Box<dyn FnMut(Request) -> Sent<TokioRuntime> + Send>>;
+    Pipeline<CoreRuntime, BoxStream<'static, Request>, Box<dyn FnMut(Request) -> Sent<CoreRuntime> + Send>>;
 
 fn pipeline(follower: &Follower, round: Duration) -> (mpsc::UnboundedSender<Request>, Piped) {
     let (sender, receiver) = mpsc::unbounded_channel();
