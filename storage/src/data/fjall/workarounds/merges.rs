@@ -69,14 +69,105 @@ impl Merges {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::sync::Barrier;
 
     use bytes::Bytes;
     use fjall::Readable;
+    use fjall::compaction::filter::{
+        CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor,
+    };
     use rand::{Rng, SeedableRng};
 
     use super::super::fixture;
     use super::super::tables::{self, Atomicity};
+    use super::super::trees::Trees;
     use super::*;
+
+    /// The newest value of each key, or `None` after a delete.
+    type Model = BTreeMap<Bytes, Option<Bytes>>;
+
+    /// Adds a table with random puts and deletes.
+    fn flush(trees: &Trees, model: &mut Model, dice: &mut impl Rng) {
+        let mut changes: [imbl::OrdMap<_, _>; 4] = Default::default();
+        for _ in 0..40 {
+            let key = Bytes::from(dice.random_range(0..4000_u32).to_be_bytes().to_vec());
+            let value = Bytes::from_iter((0..200).map(|_| dice.random::<u8>()));
+            let value = dice.random_bool(0.9).then_some(value);
+            changes[0].insert(key.clone(), value.clone());
+            model.insert(key, value);
+        }
+        tables::add(trees, &changes, trees.next_sequence(), Atomicity::Undo).unwrap();
+    }
+
+    fn assert_holds(trees: &Trees, model: &Model) {
+        for (key, value) in model {
+            let found = trees.db.snapshot().get(&trees.keyspaces[0], key).unwrap();
+            assert_eq!(found.as_deref(), value.as_deref());
+        }
+    }
+
+    /// Holds the next merge at its first row, between two waits for the barrier.
+    #[derive(Clone, Default)]
+    struct Gate(Arc<Mutex<Option<Arc<Barrier>>>>);
+
+    impl Factory for Gate {
+        fn name(&self) -> &str {
+            "gate"
+        }
+
+        fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+            Box::new(self.clone())
+        }
+    }
+
+    impl CompactionFilter for Gate {
+        fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+            let barrier = self.0.lock().unwrap().take();
+            if let Some(barrier) = barrier {
+                barrier.wait();
+                barrier.wait();
+            }
+            Ok(Default::default())
+        }
+    }
+
+    #[test]
+    fn merges_above_a_running_merge_keep_the_newest_row_of_each_key() {
+        fixture::without_blocking(|| {
+            let dir = tempfile::tempdir().unwrap();
+            let gate = Gate::default();
+            let filters: Arc<dyn Factory> = Arc::new(gate.clone());
+            let builder = fixture::builder(dir.path())
+                .with_compaction_filter_factories(Arc::new(move |_| Some(filters.clone())));
+            let trees = fixture::trees(dir.path(), builder.open().unwrap());
+            let mut dice = rand::rngs::StdRng::seed_from_u64(1);
+            let mut model = Model::new();
+            let merge = || trees.merge_all(|| Rules { max_bytes: u64::MAX, may_stack: true }).unwrap();
+            let mut overtaking_merges = 0;
+            for round in 0..20 {
+                (0..tiers::MERGE_RUNS).for_each(|_| flush(&trees, &mut model, &mut dice));
+                let barrier = Arc::new(Barrier::new(2));
+                *gate.0.lock().unwrap() = Some(barrier.clone());
+                std::thread::scope(|scope| {
+                    scope.spawn(merge);
+                    barrier.wait();
+                    // While the held merge leaves level 0 free, the stack above it fills up and is merged again.
+                    for _ in 0..if trees.keyspaces[0].tree.l0_run_count() == 0 { 6 } else { round % 2 } {
+                        (0..tiers::MERGE_RUNS).for_each(|_| flush(&trees, &mut model, &mut dice));
+                        merge();
+                        overtaking_merges += usize::from(trees.keyspaces[0].tree.l0_run_count() == 0);
+                    }
+                    barrier.wait();
+                });
+                assert_holds(&trees, &model);
+                let version = trees.keyspaces[0].tree.current_version();
+                assert!(version.iter_levels().skip(1).all(|level| level.run_count() <= 1));
+            }
+            assert!(overtaking_merges >= 6, "{overtaking_merges}");
+            drop(trees);
+            assert_holds(&fixture::open(dir.path()), &model);
+        });
+    }
 
     #[test]
     fn merges_keep_the_newest_row_of_each_key_and_leave_one_run_in_each_level() {
@@ -84,18 +175,8 @@ mod tests {
             let (dir, mut dice) = (tempfile::tempdir().unwrap(), rand::rngs::StdRng::seed_from_u64(1));
             let (trees, mut model) = (fixture::open(dir.path()), BTreeMap::new());
             let mut deepest_stack = 0;
-            for flush in 0..tiers::MERGE_RUNS as u32 * 8 {
-                let mut changes: [imbl::OrdMap<_, _>; 4] = Default::default();
-                for _ in 0..40 {
-                    let key = Bytes::from(dice.random_range(0..4000_u32).to_be_bytes().to_vec());
-                    let value = Bytes::from_iter(
-                        flush.to_be_bytes().into_iter().chain((0..200).map(|_| dice.random())),
-                    );
-                    let value = dice.random_bool(0.9).then_some(value);
-                    changes[0].insert(key.clone(), value.clone());
-                    model.insert(key, value);
-                }
-                tables::add(&trees, &changes, trees.next_sequence(), Atomicity::Undo).unwrap();
+            for _ in 0..tiers::MERGE_RUNS * 8 {
+                flush(&trees, &mut model, &mut dice);
                 trees.merge_all(|| Rules { max_bytes: u64::MAX, may_stack }).unwrap();
                 let version = trees.keyspaces[0].tree.current_version();
                 assert!(version.l0().run_count() < tiers::MERGE_RUNS);
@@ -105,11 +186,7 @@ mod tests {
             }
             assert_eq!(deepest_stack, LEVELS - 1);
             drop(trees);
-            let trees = fixture::open(dir.path());
-            for (key, value) in model {
-                let found = trees.db.snapshot().get(&trees.keyspaces[0], &key).unwrap();
-                assert_eq!(found.as_deref(), value.as_deref());
-            }
+            assert_holds(&fixture::open(dir.path()), &model);
         }
     }
 
