@@ -142,11 +142,21 @@ fn the_tests_of_every_crate_select_the_same_features_of_libraries() {
     let members = tree(&["--workspace", "--depth", "0"]);
     let members = members.iter().filter_map(|line| Some(line.split_once(' ')?.0));
     for package in members {
-        let other: Vec<_> = features(&["--package", package]).symmetric_difference(&all).cloned().collect();
+        let other: Vec<_> = features(&["--package", package]).difference(&all).cloned().collect();
         assert!(
             other.is_empty(),
             "node/features lacks a library or feature, or {package} does not use it: {other:#?}"
         );
+    }
+}
+
+#[test]
+fn tests_compile_neither_openraft_nor_the_simulation_unless_they_use_it() {
+    for (package, unused) in
+        [("odgm-shard-state", "openraft"), ("odgm-node-mirror", "openraft"), ("odgm", "odgm-shard-sim")]
+    {
+        let compiled = tree(&["--package", package, "--edges", "normal,build,dev"]);
+        assert!(!compiled.iter().any(|line| line.starts_with(unused)), "{package} compiles {unused}");
     }
 }
 
