@@ -31,6 +31,7 @@ mod doctor;
 mod duplicate_node;
 mod embedded;
 mod events;
+mod every_command;
 mod first_start;
 mod freeze;
 mod full_disk;
