@@ -1,4 +1,4 @@
-# The image of the Helm chart: docker build -t odgm:0.4.0 .
+# The image of the Helm chart: docker build -t odgm:0.5.0 .
 FROM rust:1.91-bookworm AS build
 WORKDIR /odgm
 COPY . .

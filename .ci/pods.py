@@ -4,7 +4,7 @@
 pods.py [plain] [access]: the releases to test; both by default. Each gets its own namespace, deleted afterwards.
 
 ODGM_TEST_CONTEXT          a kubectl context; without it, the test is skipped
-ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.4.0 by default
+ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.5.0 by default
 ODGM_TEST_PREVIOUS_CHART   the directory of the previous chart, and
 ODGM_TEST_PREVIOUS_IMAGE   its image: if both are set, an upgrade from them is also tested
 ODGM_TEST_STEPS            which of helm, manifests, disaster and previous to run; all by default
@@ -30,7 +30,7 @@ from typing import Any
 
 CHART = str(pathlib.Path(__file__).resolve().parent.parent / "helm")
 CONTEXT = os.environ.get("ODGM_TEST_CONTEXT", "")
-IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.4.0")
+IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.5.0")
 PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")
 PREVIOUS_IMAGE = os.environ.get("ODGM_TEST_PREVIOUS_IMAGE", "")
 STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests disaster previous").split()
@@ -260,7 +260,7 @@ def test_manifests(release: Release) -> None:
 
 def follow_the_page(release: Release, section: str, containing: str = "") -> None:
     """Runs the shell blocks of a section of the chart's page that contain a text, in the release's namespace."""
-    page = pathlib.Path(CHART, "README.md").read_text().replace("registry.example/odgm:0.4.0", IMAGE)
+    page = pathlib.Path(CHART, "README.md").read_text().replace("registry.example/odgm:0.5.0", IMAGE)
     text = page.split(f"\n## {section}\n")[1].split("\n## ")[0]
     functions = f"""kubectl() {{ command {" ".join(release.kubectl())} "$@"; }}
                     helm() {{ command {" ".join(release.helm())} "$@"; }}"""

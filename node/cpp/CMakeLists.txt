@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.16)
-project(odgm VERSION 0.4.0 DESCRIPTION "The C++ client of odgm" LANGUAGES CXX)
+project(odgm VERSION 0.5.0 DESCRIPTION "The C++ client of odgm" LANGUAGES CXX)
 
 include(CMakePackageConfigHelpers)
 include(GNUInstallDirs)

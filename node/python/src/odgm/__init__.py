@@ -59,7 +59,7 @@ from ._transaction import (
 )
 from ._values import Duration, Event, Item, Json, Moment, Value, Written
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "DamagedFile",
