@@ -282,58 +282,63 @@ impl Node {
     }
 
     /// `closing` limits only the wait for the sessions.
-    async fn stop_within(mut self, closing: Duration) {
-        if let Some(syncs) = self.syncs.take() {
-            syncs.stop().await;
-        }
-        self.context.host.stores.storage.stop_waiting();
-        let failed = self.context.member.failure.borrow().is_some();
-        if !failed {
-            Box::pin(self.context.admin.fleet.flush()).await;
-            tracing::info!("transferring leadership to other nodes");
-            leadership::transfer_all_leadership(&self.context.member).await;
-        }
+    #[inline(never)]
+    fn stop_within(mut self, closing: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let Some(syncs) = self.syncs.take() {
+                syncs.stop().await;
+            }
+            self.context.host.stores.storage.stop_waiting();
+            let failed = self.context.member.failure.borrow().is_some();
+            if !failed {
+                Box::pin(self.context.admin.fleet.flush()).await;
+                tracing::info!("transferring leadership to other nodes");
+                leadership::transfer_all_leadership(&self.context.member).await;
+            }
 
-        tracing::info!("closing the shards");
-        self.context.member.stop.cancel();
-        self.context.member.shards.close().await;
-        self.tasks.wait().await;
-        if let Some(system) = self.context.member.system() {
-            system.raft.close().await;
-        }
-        if !failed {
-            self.context.host.volume.flush::<CoreRuntime>().await;
-        }
+            tracing::info!("closing the shards");
+            self.context.member.stop.cancel();
+            self.context.member.shards.close().await;
+            self.tasks.wait().await;
+            if let Some(system) = self.context.member.system() {
+                system.raft.close().await;
+            }
+            if !failed {
+                self.context.host.volume.flush::<CoreRuntime>().await;
+            }
 
-        tracing::info!("closing the log and the sessions");
-        let Node { context, cluster, port, .. } = self;
-        let client = context.host.client.clone();
-        let closed = tokio::task::spawn_blocking(move || {
-            if !failed && let Err(error) = context.host.stores.log.close() {
-                tracing::error!(%error, "failed to close the log cleanly");
+            tracing::info!("closing the log and the sessions");
+            let Node { context, cluster, port, .. } = self;
+            let client = context.host.client.clone();
+            let closed = tokio::task::spawn_blocking(move || {
+                if !failed && let Err(error) = context.host.stores.log.close() {
+                    tracing::error!(%error, "failed to close the log cleanly");
+                }
+                if failed
+                    && let Err(error) = context.host.stores.storage.verify_failed_replicas_at_next_open()
+                {
+                    tracing::warn!(%error, "failed to mark the failed replicas for verification");
+                }
+                context.member.links.close();
+            });
+            if let Err(error) = closed.await {
+                tracing::error!(%error, "shutdown task failed");
             }
-            if failed && let Err(error) = context.host.stores.storage.verify_failed_replicas_at_next_open() {
-                tracing::warn!(%error, "failed to mark the failed replicas for verification");
+            let close = |session: Arc<dyn Session>| {
+                if let Err(error) = session.close() {
+                    tracing::debug!(%error, "failed to close a session");
+                }
+            };
+            let sessions = tokio::task::spawn_blocking(move || {
+                close(client);
+                port.close();
+                close(cluster);
+            });
+            if tokio::time::timeout(closing, sessions).await.is_err() {
+                tracing::info!("timed out closing the sessions; they will close when the process exits");
             }
-            context.member.links.close();
-        });
-        if let Err(error) = closed.await {
-            tracing::error!(%error, "shutdown task failed");
-        }
-        let close = |session: Arc<dyn Session>| {
-            if let Err(error) = session.close() {
-                tracing::debug!(%error, "failed to close a session");
-            }
-        };
-        let sessions = tokio::task::spawn_blocking(move || {
-            close(client);
-            port.close();
-            close(cluster);
-        });
-        if tokio::time::timeout(closing, sessions).await.is_err() {
-            tracing::info!("timed out closing the sessions; they will close when the process exits");
-        }
-        let _ = tokio::task::spawn_blocking(crate::process::telemetry::flush_log).await;
+            let _ = tokio::task::spawn_blocking(crate::process::telemetry::flush_log).await;
+        })
     }
 }
 

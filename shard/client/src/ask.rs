@@ -8,6 +8,7 @@ use odgm_shard_protocol::protocol::refusal::{former_partition, repartitioning};
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
+use odgm_transport::timer::BoxFuture;
 
 use super::attempt::{Attempt, Target};
 use super::permissions::Action;
@@ -48,58 +49,65 @@ impl GridClient {
     /// Like [`GridClient::ask`]. With a target, the first attempt may be batched and routed. Retries never are.
     ///
     /// Each request allocates and copies this future, so the paths that a batched one does not take are boxed.
-    pub(super) async fn ask_about(
-        &self,
-        mut target: Option<Target<'_>>,
-        question: &Question,
-    ) -> Result<Sample> {
-        let mut key = question.call.key.clone();
-        let mut pending = self.pending(&key);
-        if let Some(forbidden) = self.permissions.refusal(Action::Query, &key).await {
-            pending.served();
-            return Err(ClientError::Refused(forbidden));
-        }
-        let (deadline, rid) = (self.options.deadline, question.rid.clone());
-        let mut retry = match (question.changes, question.repeats) {
-            (false, _) => Retry::read(deadline),
-            (true, Repeats::Harmless) => Retry::change(deadline, rid),
-            (true, Repeats::Once) => Retry::change(deadline.min(self.remembered()), rid),
-        };
-        loop {
-            let timeout = retry.left().min(question.call.timeout);
-            let call = Call { key: key.clone(), timeout, ..question.call.clone() };
-            let call = if question.collection.is_some() { self.with_moment(call) } else { call };
-            let mut refusal = match self.attempt(call, target.take()).await? {
-                Attempt::Answered(sample) => {
-                    pending.served();
-                    return Ok(*sample);
-                }
-                Attempt::Refused(refusal) => {
-                    pending.refused(refusal.code);
-                    Some(
-                        Box::pin(self.name_older_node(refusal, question.collection.as_ref(), key.as_str()))
-                            .await,
-                    )
-                }
-                Attempt::Nothing => {
-                    retry.unanswered();
-                    Box::pin(self.permissions.current_refusal(Action::Query, &key)).await
-                }
-            };
-            match (&question.collection, refusal.as_ref().map(|refusal| refusal.code)) {
-                (Some(collection), code @ (None | Some(Code::WrongPartition))) => {
-                    // Requests often time out together, and the metadata of many partitions is large.
-                    let (turn, mut gone) = (self.refreshing.try_lock(), None);
-                    if turn.is_ok() || code.is_some() {
-                        gone = Box::pin(self.refresh(collection, retry.left())).await.err();
-                    }
-                    refusal = self.relocate(collection, &mut key, refusal).or(gone);
-                }
-                (Some(collection), Some(Code::NoCollection)) => self.forget(collection),
-                _ => {}
+    #[inline(never)]
+    pub(super) fn ask_about<'a>(
+        &'a self,
+        mut target: Option<Target<'a>>,
+        question: &'a Question,
+    ) -> BoxFuture<'a, Result<Sample>> {
+        Box::pin(async move {
+            let mut key = question.call.key.clone();
+            let mut pending = self.pending(&key);
+            if let Some(forbidden) = self.permissions.refusal(Action::Query, &key).await {
+                pending.served();
+                return Err(ClientError::Refused(forbidden));
             }
-            retry.after(refusal).await?;
-        }
+            let (deadline, rid) = (self.options.deadline, question.rid.clone());
+            let mut retry = match (question.changes, question.repeats) {
+                (false, _) => Retry::read(deadline),
+                (true, Repeats::Harmless) => Retry::change(deadline, rid),
+                (true, Repeats::Once) => Retry::change(deadline.min(self.remembered()), rid),
+            };
+            loop {
+                let timeout = retry.left().min(question.call.timeout);
+                let call = Call { key: key.clone(), timeout, ..question.call.clone() };
+                let call = if question.collection.is_some() { self.with_moment(call) } else { call };
+                let mut refusal = match self.attempt(call, target.take()).await? {
+                    Attempt::Answered(sample) => {
+                        pending.served();
+                        return Ok(*sample);
+                    }
+                    Attempt::Refused(refusal) => {
+                        pending.refused(refusal.code);
+                        Some(
+                            Box::pin(self.name_older_node(
+                                refusal,
+                                question.collection.as_ref(),
+                                key.as_str(),
+                            ))
+                            .await,
+                        )
+                    }
+                    Attempt::Nothing => {
+                        retry.unanswered();
+                        Box::pin(self.permissions.current_refusal(Action::Query, &key)).await
+                    }
+                };
+                match (&question.collection, refusal.as_ref().map(|refusal| refusal.code)) {
+                    (Some(collection), code @ (None | Some(Code::WrongPartition))) => {
+                        // Requests often time out together, and the metadata of many partitions is large.
+                        let (turn, mut gone) = (self.refreshing.try_lock(), None);
+                        if turn.is_ok() || code.is_some() {
+                            gone = Box::pin(self.refresh(collection, retry.left())).await.err();
+                        }
+                        refusal = self.relocate(collection, &mut key, refusal).or(gone);
+                    }
+                    (Some(collection), Some(Code::NoCollection)) => self.forget(collection),
+                    _ => {}
+                }
+                retry.after(refusal).await?;
+            }
+        })
     }
 
     /// Rewords the refusal of a node that is too old for the request. Its own message names a parameter that the
@@ -140,7 +148,7 @@ impl GridClient {
     async fn attempt(&self, call: Call, target: Option<Target<'_>>) -> Result<Attempt> {
         match target {
             Some(target) => self.fast_attempt(call, target).await,
-            None => Box::pin(self.attempt_on(&self.session, call)).await,
+            None => self.attempt_on(&self.session, call).await,
         }
     }
 

@@ -10,6 +10,7 @@ use odgm_shard_protocol::protocol::reply::{Answer, decode};
 use odgm_shard_protocol::protocol::{Body, Code, Effect, Plane, Refusal, batch};
 use odgm_transport::Session;
 use odgm_transport::session::{Call, Priority, Reply, Sample};
+use odgm_transport::timer::BoxFuture;
 
 use super::batcher::{Destination, Outcome, Turn};
 use super::endpoints::Exchange;
@@ -56,16 +57,23 @@ impl Attempt {
 
 impl GridClient {
     /// Sends a query, and waits for its first successful reply or for all refusals.
-    pub(super) async fn attempt_on(&self, session: &Arc<dyn Session>, call: Call) -> Result<Attempt> {
-        let parameters = call.parameters.clone();
-        let (mut replies, mut attempt) =
-            (Exchange::start(session, self.moving.as_deref(), call).await?, Attempt::Nothing);
-        while !matches!(attempt, Attempt::Answered(_))
-            && let Some(reply) = replies.next().await
-        {
-            attempt = attempt.with(reply, &parameters);
-        }
-        Ok(attempt)
+    #[inline(never)]
+    pub(super) fn attempt_on<'a>(
+        &'a self,
+        session: &'a Arc<dyn Session>,
+        call: Call,
+    ) -> BoxFuture<'a, Result<Attempt>> {
+        Box::pin(async move {
+            let parameters = call.parameters.clone();
+            let (mut replies, mut attempt) =
+                (Exchange::start(session, self.moving.as_deref(), call).await?, Attempt::Nothing);
+            while !matches!(attempt, Attempt::Answered(_))
+                && let Some(reply) = replies.next().await
+            {
+                attempt = attempt.with(reply, &parameters);
+            }
+            Ok(attempt)
+        })
     }
 
     /// Makes an attempt by the fastest way: together with concurrent requests, and straight to the serving node.
@@ -127,7 +135,7 @@ impl GridClient {
         }
         // The request did not reach its partition, which may have moved.
         self.poll_meta(collection).await;
-        Box::pin(self.attempt_on(&self.session, call)).await
+        self.attempt_on(&self.session, call).await
     }
 
     /// Returns the first partition on the node that serves a target, if one batch may be for all of them.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, End, PartitionChunk, Refusal};
+use odgm_transport::timer::BoxFuture;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
@@ -200,46 +201,50 @@ impl GridClient {
 }
 
 impl Resumed<'_> {
-    pub(super) async fn open(
-        client: &GridClient,
-        collection: &CollectionName,
-        pattern: &str,
+    #[inline(never)]
+    pub(super) fn open<'a>(
+        client: &'a GridClient,
+        collection: &'a CollectionName,
+        pattern: &'a str,
         partition: Option<Partition>,
         start: Start,
-    ) -> Result<Self> {
-        // Subscribe first, so that changes that a replay misses arrive as events.
-        let live = client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?;
-        let max_age = if matches!(start, Start::Exact(_)) { Duration::MAX } else { Duration::ZERO };
-        let meta = client.recent_meta(collection, max_age).await?;
-        let selected = Selected {
-            collection: collection.clone(),
-            pattern: pattern.to_owned(),
-            partition,
-            values: true,
-            consistency: Consistency::Strongest,
-            page: PAGE,
-            find: None,
-        };
-        let mut watch = Resumed {
-            lifetime: PhantomData,
-            pages: Arc::new(Pages::new(client.clone(), selected)),
-            start,
-            meta,
-            live,
-            moves: client.moving.as_ref().map(|moving| moving.moves()),
-            tracks: BTreeMap::new(),
-            requests: JoinSet::new(),
-            awaited: HashMap::new(),
-            wake: Instant::now(),
-            check_interval: CHECK_INTERVAL,
-            is_starting: start == Start::Values,
-            was_recreated: false,
-            ready: Ready::new(),
-            advanced: Vec::new(),
-            places: BTreeMap::new(),
-        };
-        watch.track_partitions(start);
-        Ok(watch)
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            // Subscribe first, so that changes that a replay misses arrive as events.
+            let live =
+                client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?;
+            let max_age = if matches!(start, Start::Exact(_)) { Duration::MAX } else { Duration::ZERO };
+            let meta = client.recent_meta(collection, max_age).await?;
+            let selected = Selected {
+                collection: collection.clone(),
+                pattern: pattern.to_owned(),
+                partition,
+                values: true,
+                consistency: Consistency::Strongest,
+                page: PAGE,
+                find: None,
+            };
+            let mut watch = Resumed {
+                lifetime: PhantomData,
+                pages: Arc::new(Pages::new(client.clone(), selected)),
+                start,
+                meta,
+                live,
+                moves: client.moving.as_ref().map(|moving| moving.moves()),
+                tracks: BTreeMap::new(),
+                requests: JoinSet::new(),
+                awaited: HashMap::new(),
+                wake: Instant::now(),
+                check_interval: CHECK_INTERVAL,
+                is_starting: start == Start::Values,
+                was_recreated: false,
+                ready: Ready::new(),
+                advanced: Vec::new(),
+                places: BTreeMap::new(),
+            };
+            watch.track_partitions(start);
+            Ok(watch)
+        })
     }
 
     /// Starts in every partition that can have matching keys.

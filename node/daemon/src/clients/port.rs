@@ -16,6 +16,7 @@ use odgm_transport::Session;
 use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::relay::{Gateway, Remote, ServerTls};
 use odgm_transport::session::Declaration;
+use odgm_transport::timer::BoxFuture;
 use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
 use serde_json::json;
@@ -171,23 +172,26 @@ impl ClientPort {
     ///
     /// A change takes effect once two consecutive polls see it, because a file may be read while it is being
     /// written.
-    pub(crate) async fn follow(&self, load: LoadAccess, status: &AccessStatus) {
-        let (mut previous, mut problems) = (None, Vec::new());
-        loop {
-            let installed = self.installed.lock().await.0.clone();
-            let unopened = self.opener.apply(&mut *self.endpoints.lock().await, &installed).await;
-            status.publish(self.report(&installed, [problems.clone(), unopened].concat()));
-            uptime::pause(POLL_INTERVAL).await;
-            let (load, config) = (load.clone(), self.opener.config.clone());
-            let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
-            if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {
-                problems = found;
-                if let Err(error) = self.install(credentials, status).await {
-                    problems.push(format!("not installed: {error:#}"));
+    #[inline(never)]
+    pub(crate) fn follow<'a>(&'a self, load: LoadAccess, status: &'a AccessStatus) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (mut previous, mut problems) = (None, Vec::new());
+            loop {
+                let installed = self.installed.lock().await.0.clone();
+                let unopened = self.opener.apply(&mut *self.endpoints.lock().await, &installed).await;
+                status.publish(self.report(&installed, [problems.clone(), unopened].concat()));
+                uptime::pause(POLL_INTERVAL).await;
+                let (load, config) = (load.clone(), self.opener.config.clone());
+                let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
+                if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {
+                    problems = found;
+                    if let Err(error) = self.install(credentials, status).await {
+                        problems.push(format!("not installed: {error:#}"));
+                    }
                 }
+                previous = seen;
             }
-            previous = seen;
-        }
+        })
     }
 
     /// Keeps the access rules in line with the captures in the records, until the system shard stops.

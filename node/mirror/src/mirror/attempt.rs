@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use odgm_shard_client::{GridClient, Lock};
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::Partition;
+use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
 use super::compare::DEADLINE_TOLERANCE_MS;
@@ -35,35 +36,48 @@ const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
 /// # Errors
 /// Returns what ended the attempt before that.
 pub async fn attempt(source: &GridClient, target: &GridClient, plan: &Plan<'_>) -> Result<(), Problem> {
-    let prepared = Box::pin(prepare(source, target, plan)).await;
-    if let (Err(problem), false) = (&prepared, plan.options.standby) {
-        let ends =
-            [(Side::Source, source, &plan.options.collection), (Side::Target, target, &plan.options.target)];
-        Box::pin(report_obstacle(ends, &plan.subset, "up", plan.driver, problem)).await;
-    }
-    match prepared? {
-        Some((prepared, lock)) => {
-            let run = Box::pin(run(&prepared, lock, plan));
-            plan.driver.presence.set_active(true);
-            // The source of a standby is a site, not a robot.
-            let ended = match prepared.target.identity.role {
-                CollectionRole::Standby => run.await,
-                _ => {
-                    Reporter {
-                        robot: &prepared.source,
-                        site: &prepared.target,
-                        direction: "up",
-                        driver: plan.driver,
-                    }
-                    .during(run)
-                    .await
-                }
-            };
-            plan.driver.presence.set_active(false);
-            ended
+    prepare_and_run(source, target, plan).await
+}
+
+#[inline(never)]
+fn prepare_and_run<'a>(
+    source: &'a GridClient,
+    target: &'a GridClient,
+    plan: &'a Plan<'a>,
+) -> BoxFuture<'a, Result<(), Problem>> {
+    Box::pin(async move {
+        let prepared = Box::pin(prepare(source, target, plan)).await;
+        if let (Err(problem), false) = (&prepared, plan.options.standby) {
+            let ends = [
+                (Side::Source, source, &plan.options.collection),
+                (Side::Target, target, &plan.options.target),
+            ];
+            Box::pin(report_obstacle(ends, &plan.subset, "up", plan.driver, problem)).await;
         }
-        None => Ok(()),
-    }
+        match prepared? {
+            Some((prepared, lock)) => {
+                let run = Box::pin(run(&prepared, lock, plan));
+                plan.driver.presence.set_active(true);
+                // The source of a standby is a site, not a robot.
+                let ended = match prepared.target.identity.role {
+                    CollectionRole::Standby => run.await,
+                    _ => {
+                        Reporter {
+                            robot: &prepared.source,
+                            site: &prepared.target,
+                            direction: "up",
+                            driver: plan.driver,
+                        }
+                        .during(run)
+                        .await
+                    }
+                };
+                plan.driver.presence.set_active(false);
+                ended
+            }
+            None => Ok(()),
+        }
+    })
 }
 
 async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Problem> {

@@ -10,6 +10,7 @@ use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::redact::without_private_keys;
 use odgm_transport::session::Call;
+use odgm_transport::timer::BoxFuture;
 use odgm_transport::{Result, Session};
 use tokio::time::{MissedTickBehavior, sleep};
 
@@ -24,20 +25,26 @@ const TICK: Duration = Duration::from_millis(25);
 const MAX_CHECKS: usize = 64;
 
 /// Connects to the first endpoint that responds. The session is monitored until it is closed or dropped.
-pub(crate) async fn open(options: &SessionOptions, root: &str) -> Result<Arc<MovingSession>> {
-    options.validate()?;
-    let (endpoint, connection) = dial::first(options).await?;
-    let session = Arc::new(MovingSession::new(connection));
-    let monitor = Monitor {
-        session: Arc::downgrade(&session),
-        options: options.clone(),
-        root: root.to_owned(),
-        started: Instant::now(),
-        failover: Mutex::new(Failover::new(endpoint)),
-        spares: Mutex::default(),
-    };
-    RUNTIME.spawn(monitor.run());
-    Ok(session)
+#[inline(never)]
+pub(crate) fn open<'a>(
+    options: &'a SessionOptions,
+    root: &'a str,
+) -> BoxFuture<'a, Result<Arc<MovingSession>>> {
+    Box::pin(async move {
+        options.validate()?;
+        let (endpoint, connection) = dial::first(options).await?;
+        let session = Arc::new(MovingSession::new(connection));
+        let monitor = Monitor {
+            session: Arc::downgrade(&session),
+            options: options.clone(),
+            root: root.to_owned(),
+            started: Instant::now(),
+            failover: Mutex::new(Failover::new(endpoint)),
+            spares: Mutex::default(),
+        };
+        RUNTIME.spawn(monitor.run());
+        Ok(session)
+    })
 }
 
 struct Monitor {
