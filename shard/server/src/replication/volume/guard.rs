@@ -325,7 +325,6 @@ impl VolumeGuard {
     }
 
     /// Returns the persisted sequence number of `node`, which is either this node or a peer.
-    #[cfg(feature = "sim")]
     pub fn saved_sequence(&self, node: u64) -> u64 {
         let saved = &self.state().saved;
         let generation =
@@ -334,7 +333,6 @@ impl VolumeGuard {
     }
 
     /// Returns whether a restart would find nothing left to recover.
-    #[cfg(feature = "sim")]
     pub fn has_saved_recovery(&self) -> bool {
         let state = self.state();
         // A restore whose detection was not saved is detected again.
