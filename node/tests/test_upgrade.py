@@ -1,13 +1,11 @@
 """Upgrades three nodes from a released commit under load, rolls them back, upgrades them again, and finalizes.
 Also runs the released command line and Python package against a new node, and the new command line against an old one.
 
-Run it with `.ci/run upgrade`. The variable ODGM names the new program.
+This file runs only by name. ODGM_RELEASE is the commit, which is built unless ODGM_RELEASE_PROGRAM names its program.
 """
 
-import argparse
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -15,10 +13,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pytest
 from commands import CommandLine
-from nodes import PROGRAM, REPOSITORY, Node, prepare_cluster, running, until
+from nodes import PROGRAM, REPOSITORY, TARGET, Node, prepare_cluster, running, until
 from upgrade_load import COLLECTIONS, Load
 
+RELEASE = os.environ.get("ODGM_RELEASE") or "562a5f1"
+RELEASE_PROGRAM = os.environ.get("ODGM_RELEASE_PROGRAM")
 # An unoptimized build takes the least time in total.
 PROFILE = ["debug=false", "debug-assertions=false", "package.odgm-shard.opt-level=0", "package.odgm-storage.opt-level=0"]
 # The tests of a released Python package that need no cluster, and do not compare it with the program's version.
@@ -30,17 +31,35 @@ def check_out(commit: str, directory: str) -> None:
     subprocess.run(["tar", "-xm", "-C", directory], input=archive, check=True)
 
 
-def build(commit: str, builds: Path) -> Path:
-    """Returns the program of a commit, which is built unless `builds` has it."""
-    program = builds / f"odgm-{commit}"
+@pytest.fixture(scope="module")
+def old() -> Path:
+    """The released program, which the target directory keeps for later runs."""
+    if RELEASE_PROGRAM:
+        return Path(RELEASE_PROGRAM).resolve(strict=True)
+    commit = subprocess.check_output(["git", "-C", REPOSITORY, "rev-parse", "--short", RELEASE], text=True).strip()
+    program = TARGET / f"ci-releases/odgm-{commit}"
     if not program.exists():
-        with tempfile.TemporaryDirectory() as source:
+        program.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory() as source, tempfile.TemporaryDirectory(dir=program.parent) as target:
             check_out(commit, source)
-            command = ["cargo", "build", "--locked", "--bin=odgm", f"--target-dir={builds}/target"]
+            command = ["cargo", "build", "--locked", "--bin=odgm", f"--target-dir={target}"]
             command += [f"--config=profile.dev.{setting}" for setting in PROFILE]
             subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, check=True)
-        (builds / "target/debug/odgm").rename(program)
+            Path(target, "debug/odgm").rename(program)
     return program
+
+
+@pytest.fixture(scope="module")
+def released(old: Path, tmp_path_factory: pytest.TempPathFactory) -> int:
+    """The cluster format of the released program."""
+    return format_of(old, tmp_path_factory.mktemp("released"))
+
+
+def format_of(program: Path, directory: Path) -> int:
+    node = Node(directory, "probe")
+    node.program = program
+    with running([node]):
+        return formats(node)
 
 
 def run(program: Path, node: Node, *arguments: str | Path, code: int = 0) -> Any:
@@ -62,20 +81,31 @@ def start(node: Node, program: Path) -> None:
 
 def replace(nodes: list[Node], program: Path, load: Load) -> None:
     for node in nodes:
-        print(f"{node.name}: restart with {program.name}", flush=True)
+        print(f"{node.name}: restart with {program}", flush=True)
         assert node.stop() == 0
         start(node, program)
         until(node.is_ready)
         load.check()
 
 
-def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
+def roll_back_and_forth(nodes: list[Node], old: Path, newest: int, load: Load) -> None:
     before = formats(nodes[0])
+
+    def finalize_early(refusal: str) -> None:
+        """Without a newer format, the command succeeds and must leave the rollback possible."""
+        if newest > before:
+            assert refusal in run(PROGRAM, nodes[0], "cluster", "finalize", code=1)
+        else:
+            assert run(PROGRAM, nodes[0], "cluster", "finalize")["formats"] == before
+
     replace(nodes[:2], PROGRAM, load)
-    assert "older version" in run(PROGRAM, nodes[0], "cluster", "finalize", code=1)
+    finalize_early("older version")
     run(PROGRAM, nodes[0], "backup", nodes[0].directory / "mixed.backup")
     replace(nodes[2:], PROGRAM, load)
-    until(lambda: formats(nodes[0], "formats_pending") > before)
+    if newest > before:
+        until(lambda: formats(nodes[0], "formats_pending") == newest)
+    else:
+        assert not run(PROGRAM, nodes[0], "cluster", "status")["cluster"].get("formats_pending")
     if before >= 5:
         run(old, nodes[0], "backup", nodes[0].directory / "pending.backup")
     # The old version must also read the snapshots of the new one, and recover from its crash.
@@ -83,7 +113,7 @@ def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
         run(PROGRAM, nodes[0], "shard", "snapshot", shard)
     print("odgm-2: kill, and roll back", flush=True)
     nodes[2].kill()
-    assert "odgm-2" in run(PROGRAM, nodes[0], "cluster", "finalize", code=1)
+    finalize_early("odgm-2")
     start(nodes[2], old)
     until(nodes[2].is_ready)
     load.check()
@@ -94,18 +124,25 @@ def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
     assert formats(nodes[0]) == before
 
 
-def finalize(nodes: list[Node], old: Path, load: Load) -> None:
+def finalize(nodes: list[Node], old: Path, newest: int, load: Load) -> None:
     first, last = nodes[0], nodes[2]
     run(PROGRAM, first, "collection", "create", "undone", "--partitions=1")
     run(PROGRAM, first, "put", "undone/a", "old")
-    assert "COMPACTED" in run(PROGRAM, first, "get", "undone/a", "--at", "1h", code=1)
-    before, after = formats(first), run(PROGRAM, first, "cluster", "finalize")["formats"]
+    before = formats(first)
+    if before < 7:
+        assert "COMPACTED" in run(PROGRAM, first, "get", "undone/a", "--at", "1h", code=1)
+    after = run(PROGRAM, first, "cluster", "finalize")["formats"]
     print(f"finalized: format {before} to {after}", flush=True)
-    assert after > before
+    assert after == newest >= before
     load.check()
     assert last.stop() == 0
     start(last, old)
-    assert last.wait() != 0 and f"has format {after}" in (last.directory / "log").read_text()
+    if after > before:
+        assert last.wait() != 0 and f"has format {after}" in (last.directory / "log").read_text()
+    else:
+        until(last.is_ready)
+        load.check()
+        assert last.stop() == 0
     load.check(without=last)
     assert formats(first) == after
     start(last, PROGRAM)
@@ -141,37 +178,14 @@ def copy_after(source: Node, standby: Node, old: Path) -> None:
         assert run(program, source, "mirror", "raft", "--to=standby", "--once")["puts"]
 
 
-def run_commands(command_line: Path, node_program: Path, released: int, directory: Path) -> None:
-    print(f"the commands of {command_line.name} against a node of {node_program.name}", flush=True)
-    directory.mkdir()
-    node = Node(directory)
-    site = Node(directory, "site")
-    node.program = site.program = node_program
-    with running([node, site]):
-        CommandLine(command_line, directory, node.endpoint, site.endpoint).run_all(released)
-
-
-def run_released_package(commit: str) -> None:
-    """Runs the tests of the commit's Python package, which start nodes of the new program."""
-    with tempfile.TemporaryDirectory() as source:
-        check_out(commit, source)
-        package = Path(source, "node/python")
-        tests = [test for name in PACKAGE_TESTS for test in package.glob(f"tests/test_{name}.py")]
-        environment = os.environ | {"ODGM": str(PROGRAM), "PYTHONPATH": str(package / "src")}
-        subprocess.run([sys.executable, "-m", "pytest", "-q", *tests], cwd=package, env=environment, check=True)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", help="the released commit")
-    parser.add_argument("--builds", type=Path, required=True, help="the directory that keeps the program odgm-COMMIT")
-    arguments = parser.parse_args()
-    old = build(arguments.commit, arguments.builds.resolve())
-    directory = Path(tempfile.mkdtemp(prefix="odgm-upgrade-"))
-    print(f"after a failure, the logs remain in {directory}", flush=True)
+def test_an_upgrade_and_its_rollback_lose_nothing(
+    old: Path, released: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    newest = format_of(PROGRAM, tmp_path)
     # Both versions run with the same configuration and environment.
-    os.environ.update(ODGM_UPGRADE="manual", XDG_CONFIG_HOME=str(directory))
-    nodes, standby = prepare_cluster(directory, *COLLECTIONS), Node(directory, "standby")
+    monkeypatch.setenv("ODGM_UPGRADE", "manual")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    nodes, standby = prepare_cluster(tmp_path, *COLLECTIONS), Node(tmp_path, "standby")
     for node in nodes:
         node.config["zenoh"]["connect"] = [other.endpoint for other in nodes if other is not node]
         # Unoptimized programs on a busy machine miss the default timeouts.
@@ -179,25 +193,42 @@ def main() -> None:
         node.program = old
     standby.program = old
     with running([*nodes, standby]):
-        until(lambda: formats(nodes[0]) == formats(standby))
-        released = formats(nodes[0])
+        until(lambda: formats(nodes[0]) == formats(standby) == released)
         with Load(nodes, released) as load:
             load.check()
             if released >= 5:
                 copy_before(nodes[0], standby, old)
-            roll_back_and_forth(nodes, old, load)
-            finalize(nodes, old, load)
+            roll_back_and_forth(nodes, old, newest, load)
+            finalize(nodes, old, newest, load)
         if released >= 5:
             copy_after(nodes[0], standby, old)
         mixed = nodes[0].directory / "mixed.backup"
         assert run(PROGRAM, nodes[0], "restore", mixed, "--only=mst", "--as=restored")["objects"]
-    run_commands(old, PROGRAM, released, directory / "old-commands")
-    run_commands(PROGRAM, old, released, directory / "new-commands")
-    if released >= 5:
-        run_released_package(arguments.commit)
-    shutil.rmtree(directory)
     print(f"no lost write, stale read or missed event in these rounds: {dict(load.rounds)}")
 
 
-if __name__ == "__main__":
-    main()
+def run_commands(command_line: Path, node_program: Path, released: int, directory: Path) -> None:
+    node = Node(directory)
+    site = Node(directory, "site")
+    node.program = site.program = node_program
+    node.environment = site.environment = {"ODGM_UPGRADE": "manual"}
+    with running([node, site]):
+        CommandLine(command_line, directory, node.endpoint, site.endpoint).run_all(released)
+
+
+def test_the_released_commands_work_with_a_new_node(old: Path, released: int, tmp_path: Path) -> None:
+    run_commands(old, PROGRAM, released, tmp_path)
+
+
+def test_the_new_commands_work_with_a_released_node(old: Path, released: int, tmp_path: Path) -> None:
+    run_commands(PROGRAM, old, released, tmp_path)
+
+
+def test_the_released_package_passes_its_tests_with_a_new_node(released: int, tmp_path: Path) -> None:
+    if released < 5:
+        pytest.skip("this release has no Python package")
+    check_out(RELEASE, str(tmp_path))
+    package = tmp_path / "node/python"
+    tests = [test for name in PACKAGE_TESTS for test in package.glob(f"tests/test_{name}.py")]
+    environment = os.environ | {"PYTHONPATH": str(package / "src")}
+    subprocess.run([sys.executable, "-m", "pytest", "-q", *tests], cwd=package, env=environment, check=True)
