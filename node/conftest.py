@@ -1,19 +1,57 @@
-"""One node serves most tests, each of which has collections of its own."""
+"""The schedule and the fixtures of tests/, python/tests/ and cpp/tests/.
+
+One node serves most tests of a file, each of which has collections of its own.
+"""
 
 import asyncio
 import contextlib
 import inspect
 import os
+import shutil
 import signal
+import sysconfig
 import uuid
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import odgm
 import pytest
-from nodes import DEADLINE, Node, Proxy, release_ports, until
+from nodes import DEADLINE, PACKAGE, PROGRAM, Node, Proxy, release_ports, until
+from prerequisites import require
 
-for variable in [name for name in os.environ if name.startswith("ODGM_")]:
-    del os.environ[variable]
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+pytest.register_assert_rewrite("commands", "drivers", "shared_scenarios", "upgrade_load")
+
+# These need a second build of the program, so they run only by name.
+collect_ignore = ["tests/test_arm64.py", "tests/test_upgrade.py"]
+# These files start first, so that no worker begins a long file when the others are about to finish.
+LONGEST_FILES = ["containers", "cpp", "workers", "console", "ros", "power_cuts", "sync_in_the_field", "web", "files"]
+# The tests spend more time waiting than computing.
+WORKERS_PER_CORE = 3
+MAX_WORKERS = 12
+
+
+def pytest_configure() -> None:
+    """Lets child processes find the program, the Python package, and the tools of this Python environment."""
+    os.environ["ODGM"] = str(PROGRAM)
+    os.environ["PYTHONPATH"] = str(PACKAGE / "src")
+    os.environ["PATH"] = os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"], "/usr/sbin"])
+
+
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """A single file runs without workers, so that `-s` and `--pdb` work."""
+    workers = min(WORKERS_PER_CORE * len(os.sched_getaffinity(0)), MAX_WORKERS)
+    paths = {argument.partition("::")[0] for argument in config.args}
+    if all(path.endswith(".py") for path in paths):
+        return min(workers, len(paths)) if len(paths) > 1 else 0
+    return workers
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    ranks = {f"test_{name}.py": rank for rank, name in enumerate(LONGEST_FILES)}
+    items.sort(key=lambda item: ranks.get(item.path.name, len(ranks)))
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
@@ -33,25 +71,32 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def default_settings() -> None:
+    """The program reads settings from these variables. A test file that takes one must read it on import."""
+    for variable in [name for name in os.environ if name.startswith("ODGM_")]:
+        del os.environ[variable]
+
+
+@pytest.fixture(scope="session", autouse=True)
 def interruptible() -> None:
     """A shell ignores SIGINT in a background job, and its children would inherit that."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-@pytest.fixture(scope="session", autouse=True)
+@pytest.fixture(scope="module", autouse=True)
 def ports() -> Iterator[None]:
     yield
     release_ports()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with Node(tmp_path_factory.mktemp("node")) as node:
         until(node.is_ready)
         yield node
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def robot(tmp_path_factory: pytest.TempPathFactory, node: Node) -> Iterator[Node]:
     """A second cluster, whose context `site` is `node`."""
     robot = Node(tmp_path_factory.mktemp("robot"))
@@ -99,3 +144,14 @@ def remote(proxy: Proxy) -> Iterator[odgm.Grid]:
     """A grid that is connected through the proxy."""
     with odgm.connect(proxy.endpoint, timeout=30) as grid:
         yield grid
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator["Browser"]:
+    # The other tests run without this package.
+    from playwright.sync_api import sync_playwright
+
+    chromium = shutil.which("chromium")
+    require(chromium, "`chromium` on the PATH")
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=chromium, args=["--no-proxy-server"])

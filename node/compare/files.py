@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 os.environ["ODGM"] = sys.argv[1]
-sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "python" / name) for name in ("tests", "src")]
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / name) for name in ("tests/support", "python/src")]
 
 import odgm
 from nodes import PROGRAM, Node, Proxy, prepare_cluster, running, until

@@ -11,7 +11,7 @@ import tempfile
 import time
 
 os.environ["ODGM"] = sys.argv[1]
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python/tests"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/support"))
 
 import psutil
 from nodes import PROGRAM, Node, prepare_cluster, running

@@ -20,7 +20,7 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[1] / "python" / part) for part in ("src", "tests")]
+sys.path += [str(Path(__file__).resolve().parents[1] / part) for part in ("python/src", "tests/support")]
 
 import nats
 import odgm

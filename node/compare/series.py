@@ -15,7 +15,7 @@ import time
 from datetime import UTC, datetime
 
 os.environ["ODGM"] = sys.argv[1]
-sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / "python" / name) for name in ("tests", "src")]
+sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / name) for name in ("tests/support", "python/src")]
 
 import odgm
 import zenoh

@@ -15,7 +15,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / "python" / name) for name in ("tests", "src")]
+sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / name) for name in ("tests/support", "python/src")]
 
 import odgm
 from nodes import Node, Proxy, running, until

@@ -5,7 +5,6 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import time
 import urllib.error
 import urllib.request
@@ -17,9 +16,9 @@ from typing import Any
 import odgm
 import pytest
 import zenoh
+from certificates import make_certificates
 from nodes import DEADLINE, Node, free_port, prepare_cluster, running, until
-from playwright.sync_api import Browser, Page, expect, sync_playwright
-from test_access import make_certificates
+from playwright.sync_api import Browser, Page, expect
 
 MARKUP = "<img src=x onerror=alert(1)>"
 LONG_ID = "a-long-name" * 12
@@ -30,6 +29,8 @@ COLLECTIONS: list[dict[str, Any]] = [
     {"name": "orders", "partitions": 1},
 ]
 expect.set_options(timeout=DEADLINE * 1000)
+# Chromium aborts its requests when an interface of its network changes, as when another test starts a container.
+pytestmark = pytest.mark.own_network
 
 
 def fetch(node: Node, path: str, body: str | None = None, user: str | None = None) -> tuple[int, str]:
@@ -71,12 +72,6 @@ def take(queue: odgm.Collection, **retries: Any) -> odgm.Claim:
     claim = queue.claim(ttl=3600, wait=DEADLINE, renew=False, **retries)
     assert claim
     return claim
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""The program for arm64, which ODGM_ARM64 names, shares data and a cluster with that for x86-64. Run by arm64.sh."""
+"""The program for arm64, which ODGM_ARM64 names, shares data and a cluster with that for x86-64."""
 
 import os
 import shlex
@@ -9,15 +9,18 @@ import pytest
 from nodes import PROGRAM, Node, prepare_cluster, running
 
 KINDS = ["raft", "mst", "eventual", "none"]
+ARM64 = os.environ.get("ODGM_ARM64")
+pytestmark = pytest.mark.needs("qemu-aarch64")
 
 
 @pytest.fixture
 def emulated(tmp_path: Path) -> Path:
     """Without these variables the program executes itself again, which only works with binfmt_misc."""
+    assert ARM64, "ODGM_ARM64 is not set: run `.ci/run arm64`"
     script = tmp_path / "odgm-arm64"
     script.write_text(f"""#!/bin/sh
         export ZENOH_RUNTIME='(rx: (worker_threads: 4))' RUST_MIN_STACK=16777216
-        exec qemu-aarch64 -L /usr/aarch64-linux-gnu {shlex.quote(os.environ["ODGM_ARM64"])} "$@"
+        exec qemu-aarch64 -L /usr/aarch64-linux-gnu {shlex.quote(ARM64)} "$@"
     """)
     script.chmod(0o755)
     return script

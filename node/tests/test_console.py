@@ -5,7 +5,6 @@ import http.server
 import json
 import os
 import re
-import shutil
 import socket
 import struct
 import subprocess
@@ -19,7 +18,7 @@ from urllib.parse import quote
 import odgm
 import pytest
 from nodes import DEADLINE, REPOSITORY, Node, free_port, prepare_cluster, running, until
-from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
+from playwright.sync_api import Browser, Page, Route, expect
 
 ROBOTS = {
     "name": "robots",
@@ -41,12 +40,8 @@ VIEWS = {
 }
 SCAN = bytes(range(256)) * 1200
 expect.set_options(timeout=DEADLINE * 1000)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
+# Chromium aborts its requests when an interface of its network changes, as when another test starts a container.
+pytestmark = pytest.mark.own_network
 
 
 @pytest.fixture
@@ -557,6 +552,7 @@ def test_a_user_gets_only_what_the_roles_allow(page: Page, tmp_path: Path) -> No
         expect(page.locator("main")).to_contain_text("Only administrators")
 
 
+@pytest.mark.needs("nginx")
 def test_the_console_and_events_work_behind_nginx(page: Page, nodes: list[Node], tmp_path: Path) -> None:
     [location] = re.findall(r"```nginx\n(.*?)```", (REPOSITORY / "docs/build/http.md").read_text(), re.DOTALL)
     port, location = free_port(), location.replace("http://127.0.0.1:8090", nodes[0].url)
@@ -623,6 +619,7 @@ def test_an_event_source_survives_the_limit(page: Page, tmp_path: Path) -> None:
         expect(page).to_have_title("seen")
 
 
+@pytest.mark.needs("curl")
 def test_the_examples_of_the_manual_succeed(tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.config["http"]["data"] = True

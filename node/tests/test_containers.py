@@ -1,26 +1,23 @@
-#!/usr/bin/env python3
-"""Runs the chart's pods as containers under a write load, and checks that no acknowledged write is lost.
-
-containers.py PROGRAM: needs `helm` on the path and a Docker engine; without an engine, the test is skipped.
-"""
+"""Runs the chart's pods as containers under a write load, and checks that no acknowledged write is lost."""
 
 import contextlib
 import itertools
 import json
-import pathlib
-import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
+import pytest
 import zenoh
+from nodes import PROGRAM
+from prerequisites import require
 from stateful_set import NAME, StatefulSet, build_image, has_engine, run
 
-IMAGE = "odgm-test"
 WRITERS = 4
 # How long a client retries a write. Nodes remember its request id slightly longer.
 WRITE_TIMEOUT = 45.0
+pytestmark = pytest.mark.needs("helm", "openssl", "strip")
 
 
 class Client:
@@ -149,7 +146,22 @@ class Grid:
         self.pods.await_ready(1)
 
 
-def test(pods: StatefulSet) -> None:
+@pytest.fixture(scope="module")
+def image() -> Iterator[str]:
+    require(has_engine(), "a Docker engine")
+    tag = f"odgm-test-{uuid.uuid4().hex[:8]}"
+    build_image(PROGRAM, tag)
+    yield tag
+    run("docker", "image", "rm", "--force", tag)
+
+
+@pytest.fixture
+def pods(image: str) -> Iterator[StatefulSet]:
+    with contextlib.closing(StatefulSet(image)) as pods:
+        yield pods
+
+
+def test_no_change_or_failure_of_the_pods_loses_a_write(pods: StatefulSet) -> None:
     grid, all_pods = Grid(pods), (0, 1, 2)
     grid.grow(*all_pods)
     pods.odgm(1, "put", "default/greeting", "hello")
@@ -168,35 +180,14 @@ def test(pods: StatefulSet) -> None:
     pods.delete(*all_pods)
     grid.grow(*all_pods)
     grid.check("installed again on the claims")
-    print("installed again on the claims: everything is there")
 
 
-def test_access(pods: StatefulSet) -> None:
-    """Tests access control; the CLI logs in with the settings from the chart."""
+def test_only_the_pods_can_log_in(pods: StatefulSet) -> None:
+    """The command line logs in with the settings from the chart."""
+    pods.configure("access.enabled=true")
     Grid(pods).grow(0, 1, 2)
     for pod in (0, 1, 2):
         pods.odgm(pod, "put", f"default/from-{pod}", "hello")
         assert pods.odgm((pod + 1) % 3, "get", f"default/from-{pod}").strip() == "hello"
     stranger = run("docker", "exec", pods.container(0), "/usr/local/bin/odgm", "list", "default", "--user", "nobody")
     assert stranger.returncode != 0, stranger
-    print("access control: only the pods can log in")
-
-
-def main() -> None:
-    if not has_engine():
-        print("no Docker engine answers: the pods were not tried as containers")
-        return
-    build_image(pathlib.Path(sys.argv[1]), IMAGE)
-    try:
-        for steps, values in ((test_access, ["access.enabled=true"]), (test, [])):
-            pods = StatefulSet(IMAGE, *values)
-            try:
-                steps(pods)
-            finally:
-                pods.close()
-    finally:
-        run("docker", "image", "rm", "--force", IMAGE)
-
-
-if __name__ == "__main__":
-    main()

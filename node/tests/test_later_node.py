@@ -13,7 +13,7 @@ import pytest
 from commands import COMMANDS, CommandLine
 from later_node import FIELD, REFUSAL, SCENARIOS, LaterNode
 from nodes import PROGRAM, REPOSITORY, Node, Proxy, running
-from test_scenarios import play
+from shared_scenarios import play
 
 WITHOUT_A_NODE = ["start", "demo", "recover", "config", "doctor", "completions", "man", "access test", "snapshot verify"]
 # These start their own nodes, or need Kubernetes.

@@ -74,6 +74,7 @@ def selector(series: str) -> str:
     return name + "{" + ",".join(['job="odgm"', *labels]) + "}"
 
 
+@pytest.mark.needs("promtool")
 def test_each_alert_fires_alone_for_its_fault(tmp_path: Path) -> None:
     assert list(CASES) == [rule["alert"] for rule in RULES]
 
@@ -94,12 +95,13 @@ def test_the_manual_has_every_alert_and_metric() -> None:
     assert re.findall(r"^### (Odgm\w+)\n\n\S", MANUAL, re.MULTILINE) == [rule["alert"] for rule in RULES]
     reference = (REPOSITORY / "docs/reference/metrics.md").read_text()
     assert set(re.findall(r"^\| `((?:odgm|process)_\w+)` ", reference, re.MULTILINE)) == CATALOG
-    crates = "node/daemon", "shard/server"
+    crates = "node/daemon", "shard/server", "shard/state"
     sources = [path for crate in crates for path in (REPOSITORY / crate / "src").rglob("*.rs")]
     code = "".join(path.read_text() for path in sources if path.name != "catalog.rs")
     assert {name for name in CATALOG if f'"{name}"' not in code} == set()
 
 
+@pytest.mark.needs("helm")
 def test_the_chart_installs_the_rules_and_the_dashboard() -> None:
     values = "prometheusRule.enabled=true,grafanaDashboard.enabled=true"
     command = ["helm", "template", "grid", str(REPOSITORY / "helm"), "--namespace", "edge", "--set", values]
@@ -142,6 +144,7 @@ def small_disk(path: Path) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", path], check=True)
 
 
+@pytest.mark.needs("root", "prometheus", "promtool")
 def test_prometheus_scrapes_three_nodes_and_alerts(tmp_path: Path) -> None:
     jobs = {"name": "jobs", "partitions": 1, "limits": {"objects": 2}}
     nodes = prepare_cluster(tmp_path, {"name": "fleet", "replicas": 3, "capture": [{"keys": "fleet/**"}]}, jobs)

@@ -1,4 +1,4 @@
-"""The protocol with a stock client of the first stable zenoh release, which PYTHONPATH must select."""
+"""The protocol with a stock client of the first stable zenoh release."""
 
 import json
 import uuid
@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 import zenoh
 from nodes import Node, running, until
+
+pytestmark = pytest.mark.older_zenoh("1.0.4")
 
 
 @pytest.mark.parametrize("mode", ["peer", "router"])

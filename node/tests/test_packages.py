@@ -17,12 +17,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from nodes import DEADLINE, PROGRAM, REPOSITORY, free_port, until
+from nodes import DEADLINE, PROGRAM, REPOSITORY, TARGET, free_port, until
 
 DIST = os.environ.get("ODGM_DIST")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 OWN = next(name for name, machine in MACHINES.items() if machine == platform.machine())
 ARCHITECTURES = [deb.stem.rpartition("_")[2] for deb in sorted(Path(DIST).glob("*.deb"))] if DIST else [OWN]
+pytestmark = [pytest.mark.needs("root", "cargo", "dpkg-deb", "readelf", "strip", "systemd-analyze")]
+if DIST:
+    pytestmark.append(pytest.mark.without_program)
 
 
 def run(*command: str | Path, directory: Path | None = None) -> str:
@@ -74,7 +77,7 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(params=ARCHITECTURES)
 def system(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[System]:
-    base = REPOSITORY / f"target/ci-debian-{request.param}" if DIST else Path("/")
+    base = TARGET / f"ci-debian-{request.param}" if DIST else Path("/")
     if not base.exists():
         partial = base.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)

@@ -1,7 +1,4 @@
-"""Captures beside stand-ins for ROS 2 on another machine.
-
-Run it as root in a new network namespace, which is the site. ROS_ZENOH is a folder with the eclipse-zenoh of ROS.
-"""
+"""Captures beside stand-ins for ROS 2 on another machine. The network namespace of the tests is the site."""
 
 import contextlib
 import json
@@ -15,7 +12,9 @@ from typing import Any
 
 import odgm
 import pytest
+import ros_stand_in
 from nodes import Node, free_port, prepare_cluster, running, until
+from prerequisites import older_zenoh
 from ros_stand_in import key_of, serialize, text_of
 
 ROUTER = "tcp/10.77.0.2:7447"
@@ -30,6 +29,8 @@ COLLECTIONS: list[dict[str, Any]] = [
     },
 ]
 LOST, OVERSIZED = 2000, 60_000
+ROS_ZENOH = "1.7.2"
+pytestmark = [pytest.mark.own_network, pytest.mark.needs("root", "nsenter")]
 
 
 def losing(*messages: str) -> dict[str, Any]:
@@ -43,8 +44,8 @@ class Ros(contextlib.ExitStack):
 
     def __init__(self, machine: list[str], mode: str = "peer", **settings: Any) -> None:
         super().__init__()
-        program = [sys.executable, str(Path(__file__).with_name("ros_stand_in.py")), mode, json.dumps(settings)]
-        command = [*machine, "env", f"PYTHONPATH={os.environ['ROS_ZENOH']}", *program]
+        program = [sys.executable, ros_stand_in.__file__, mode, json.dumps(settings)]
+        command = [*machine, "env", f"PYTHONPATH={older_zenoh(ROS_ZENOH)}", *program]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.callback(self.enter_context(self.process).kill)
         assert self.process.stdout and self.process.stdout.readline()
@@ -58,7 +59,7 @@ class Ros(contextlib.ExitStack):
 @pytest.fixture(scope="module")
 def robot() -> Iterator[list[str]]:
     """Another machine, on which the router of ROS runs."""
-    assert "eth0" not in dict(socket.if_nameindex()).values(), "run this under `unshare --net`"
+    assert "eth0" not in dict(socket.if_nameindex()).values(), "the network namespace is not new"
     with subprocess.Popen(["unshare", "--net", "cat"], stdin=subprocess.PIPE) as holder:
         namespace = f"/proc/{holder.pid}/ns/net"
         until(lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
@@ -269,6 +270,7 @@ def test_an_older_sample_that_is_too_large_withdraws_nothing(robot: list[str], n
             assert [stored(node, topic) for topic in topics] == [["new"], ["new"]]
 
 
+@pytest.mark.needs("faketime")
 def test_a_publisher_whose_clock_is_behind_is_recovered(robot: list[str], node: Node) -> None:
     with Ros(robot) as other:
         store(node, other, "latched/map", "old")

@@ -6,7 +6,6 @@ import json
 import math
 import os
 import random
-import shutil
 import struct
 import subprocess
 import time
@@ -21,7 +20,7 @@ import pytest
 import zenoh
 from mcap.reader import NonSeekingReader, make_reader
 from nodes import DEADLINE, PROGRAM, Node, running, until
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Browser, expect
 from rosbags.highlevel import AnyReader
 from rosbags.interfaces import Nodetype
 from rosbags.rosbag2 import Reader
@@ -33,6 +32,8 @@ STORE.register(get_types_from_msg("bool flag\nstring<=3 name\nuint64[<=2] counts
 OTHER_HASH = "RIHS01_" + "0" * 64
 START = int(time.time()) - 3000
 expect.set_options(timeout=DEADLINE * 1000)
+# Chromium aborts its requests when an interface of its network changes, as when another test starts a container.
+pytestmark = pytest.mark.own_network
 
 
 def generate(kind: Any, detail: Any, chance: random.Random) -> tuple[Any, Any]:
@@ -196,10 +197,8 @@ def test_http_reads_the_fields_of_a_series_by_its_topic(battery: Site) -> None:
     assert battery.lines("/odgm/@ev/battery/**?captured=/battery_state&preview=9")[-1]["value"] == '{"header"'
 
 
-def test_the_console_charts_a_field_and_downloads_the_stored_bytes(battery: Site) -> None:
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
-        page = browser.new_page()
+def test_the_console_charts_a_field_and_downloads_the_stored_bytes(battery: Site, browser: Browser) -> None:
+    with browser.new_page() as page:
         page.set_default_timeout(DEADLINE * 1000)
         page.goto(f"{battery.node.url}/#/browse?collection=battery&pattern=/battery_state")
         page.get_by_role("link", name="/battery_state").click()

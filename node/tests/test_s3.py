@@ -1,7 +1,5 @@
-"""Backs up to a real S3-compatible server, and restores from it.
+"""Backs up to a real S3-compatible server, and restores from it."""
 
-s3.py PROGRAM MINIO
-"""
 import contextlib
 import json
 import os
@@ -10,22 +8,15 @@ import select
 import socket
 import socketserver
 import subprocess
-import sys
-import tempfile
 import threading
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any
 
-PROGRAM, MINIO = (pathlib.Path(argument).resolve() for argument in sys.argv[1:3])
+import pytest
+from nodes import PROGRAM, Node, free_port, until
+
 USER, PASSWORD = "odgm-test", "odgm-test-password"
-
-
-def free_addresses(count: int) -> list[str]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
 
 
 def responds(url: str) -> bool:
@@ -36,20 +27,21 @@ def responds(url: str) -> bool:
         return False
 
 
-@contextlib.contextmanager
-def running(command: list[str], directory: pathlib.Path, ready: str, **variables: str) -> Iterator[None]:
-    log = directory / f"{pathlib.Path(command[0]).name}.log"
-    with log.open("wb") as output:
-        server = subprocess.Popen(command, cwd=directory, env=os.environ | variables, stdout=output, stderr=output)
-    try:
-        deadline = time.monotonic() + 60
-        while not responds(ready):
-            assert server.poll() is None and time.monotonic() < deadline, log.read_text()
-            time.sleep(0.1)
-        yield
-    finally:
-        server.kill()
-        server.wait()
+@pytest.fixture
+def storage(tmp_path: pathlib.Path) -> Iterator[str]:
+    """The address of a MinIO server with the bucket `backups`."""
+    address = f"127.0.0.1:{free_port()}"
+    (tmp_path / "storage/backups").mkdir(parents=True)  # MinIO adopts a directory as a bucket
+    command = ["minio", "server", "storage", "--address", address, "--certs-dir", "certs"]
+    command += ["--console-address", f"127.0.0.1:{free_port()}"]
+    settings = {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | settings) as server:
+        try:
+            until(lambda: server.poll() is not None or responds(f"http://{address}/minio/health/cluster"))
+            assert server.returncode is None
+            yield address
+        finally:
+            server.kill()
 
 
 @contextlib.contextmanager
@@ -74,9 +66,12 @@ def uplink(storage: str, cuts: Callable[[bytes], bool]) -> Iterator[str]:
             proxy.shutdown()
 
 
-def check(directory: pathlib.Path, node: str, storage: str) -> None:
+@pytest.mark.needs("minio")
+def test_backups_survive_cuts_and_are_pruned_aborted_and_restored(
+    tmp_path: pathlib.Path, node: Node, storage: str
+) -> None:
     variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
-    variables |= {"ODGM_CONNECT": node, "AWS_ENDPOINT": f"http://{storage}", "AWS_ALLOW_HTTP": "true",
+    variables |= {"ODGM_CONNECT": node.endpoint, "AWS_ENDPOINT": f"http://{storage}", "AWS_ALLOW_HTTP": "true",
                   "AWS_ACCESS_KEY_ID": USER, "AWS_SECRET_ACCESS_KEY": PASSWORD}
 
     def run(*arguments: str, **changed: str) -> subprocess.CompletedProcess[bytes]:
@@ -99,7 +94,7 @@ def check(directory: pathlib.Path, node: str, storage: str) -> None:
     refused("no backup named", "restore", "s3://backups/empty/")
 
     # Random values do not compress, so this backup has several parts.
-    value = directory / "value"
+    value = tmp_path / "value"
     value.write_bytes(os.urandom(6 << 20))
     for number in range(3):
         done("put", f"default/large{number}", "--file", str(value))
@@ -146,19 +141,4 @@ def check(directory: pathlib.Path, node: str, storage: str) -> None:
         backup = subprocess.Popen(command, env=variables | {"AWS_ENDPOINT": url}, stderr=subprocess.PIPE)
         errors = backup.communicate(timeout=120)[1]
         assert backup.returncode == 1 and b"interrupted" in errors, errors
-    assert not list(directory.glob("storage/.minio.sys/multipart/**/part.1")), "an upload was not aborted"
-
-
-with tempfile.TemporaryDirectory() as temporary:
-    root = pathlib.Path(temporary)
-    clients, cluster, http, s3, console = free_addresses(5)
-    (root / "storage/backups").mkdir(parents=True)  # MinIO adopts a directory as a bucket
-    minio = [str(MINIO), "server", "storage", "--address", s3, "--console-address", console, "--certs-dir", "certs"]
-    settings = [f"zenoh.listen=tcp/{clients}", f"cluster.listen=tcp/{cluster}", f"http.listen={http}"]
-    with (
-        running(minio, root, f"http://{s3}/minio/health/cluster", MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=PASSWORD,
-                MINIO_UPDATE="off", MINIO_BROWSER="off"),
-        running([str(PROGRAM), "start", *(f"--set={one}" for one in settings)], root, f"http://{http}/readyz"),
-    ):
-        check(root, clients, s3)
-print("backups in S3: written in parts, continued after cuts, aborted, pruned, refused with a cause, and restored")
+    assert not list(tmp_path.glob("storage/.minio.sys/multipart/**/part.1")), "an upload was not aborted"

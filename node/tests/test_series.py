@@ -3,7 +3,7 @@
 import json
 import struct
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import odgm
@@ -17,7 +17,7 @@ HOUR = int(time.time()) // 3600 * 3600 - 7200
 
 def publish(grid: odgm.Grid, key: str, value: object, at: int | None = None) -> None:
     clock = grid.session.new_timestamp().get_id()
-    stamp = None if at is None else zenoh.Timestamp(datetime.fromtimestamp(at, timezone.utc), clock)
+    stamp = None if at is None else zenoh.Timestamp(datetime.fromtimestamp(at, UTC), clock)
     grid.session.put(key, json.dumps(value), timestamp=stamp, congestion_control=zenoh.CongestionControl.BLOCK)
 
 
@@ -31,7 +31,7 @@ def get(grid: odgm.Grid, selector: str) -> list[tuple[int, object]]:
 
 
 def utc(seconds: int) -> str:
-    return datetime.fromtimestamp(HOUR + seconds, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+    return datetime.fromtimestamp(HOUR + seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")
 
 
 @pytest.mark.parametrize("kind", ["raft", "mst"])

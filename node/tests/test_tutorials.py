@@ -29,8 +29,8 @@ STEP = re.compile(
     re.MULTILINE,
 )
 
-# A shell ignores SIGINT in a background job, and the terminals would inherit that.
-signal.signal(signal.SIGINT, signal.default_int_handler)
+# The tutorials use the default ports.
+pytestmark = pytest.mark.own_network
 
 
 def pattern(expected: str, between: str = "") -> str:

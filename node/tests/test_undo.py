@@ -4,7 +4,7 @@ import json
 import random
 import signal
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import odgm
 import pytest
@@ -13,7 +13,7 @@ from nodes import DEADLINE, prepare_cluster, running, until
 
 def now():
     time.sleep(0.005)
-    moment = datetime.now(timezone.utc).isoformat()
+    moment = datetime.now(UTC).isoformat()
     time.sleep(0.005)
     return moment
 

@@ -12,7 +12,6 @@ import io
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 import threading
@@ -29,10 +28,12 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis.configuration import set_hypothesis_home_dir
 from hypothesis.strategies import SearchStrategy
 from nodes import DEADLINE, PROGRAM, REPOSITORY, Node, prepare_cluster, running, until
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect
 
 MARKUP = "<img src=x onerror=alert(1)>"
 expect.set_options(timeout=DEADLINE * 1000)
+# Chromium aborts its requests when an interface of its network changes, as when another test starts a container.
+pytestmark = pytest.mark.own_network
 
 
 @pytest.fixture(scope="module")
@@ -57,12 +58,6 @@ def node(tmp_path_factory: pytest.TempPathFactory, origin: str) -> Iterator[Node
 def grid(node: Node) -> Iterator[odgm.Grid]:
     with odgm.connect(node.endpoint, timeout=DEADLINE) as grid:
         yield grid
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
 
 
 @pytest.fixture

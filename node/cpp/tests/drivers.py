@@ -11,9 +11,16 @@ from typing import Any, Self
 
 import odgm
 from nodes import DEADLINE
+from prerequisites import require
 
 SANITIZERS = "address", "thread"
 TSAN_OPTIONS = f"atexit_sleep_ms=0 suppressions='{Path(__file__).with_name('tsan.supp')}'"
+
+
+def built(name: str) -> Path:
+    """Returns a program of CMakeLists.txt."""
+    require(os.environ.get("CPP_DRIVERS"), "the C++ programs in CPP_DRIVERS: run `.ci/run build cpp`")
+    return Path(os.environ["CPP_DRIVERS"], name)
 
 
 def create(grid: odgm.Grid, **description: Any) -> odgm.Collection:
@@ -32,9 +39,10 @@ class Driver:
     """A C++ client that runs inside a `with` block. The block fails if the sanitizer has reported anything."""
 
     def __init__(self, sanitizer: str) -> None:
+        program = built(sanitizer)
         self._errors = tempfile.TemporaryFile("w+")  # noqa: SIM115
         self._process = subprocess.Popen(
-            [Path(os.environ["CPP_DRIVERS"]) / sanitizer],
+            [program],
             env=os.environ | {"TSAN_OPTIONS": TSAN_OPTIONS},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

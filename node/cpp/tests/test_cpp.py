@@ -1,4 +1,4 @@
-"""The C++ client against real nodes, with each sanitizer. Run it with .ci/cpp.sh."""
+"""The C++ client against real nodes, with each sanitizer. Run it with `.ci/run build cpp`."""
 
 import contextlib
 import json
@@ -18,7 +18,7 @@ import odgm
 import pytest
 from drivers import SANITIZERS, Driver, create, own_session
 from nodes import DEADLINE, REPOSITORY, Listener, Node, Proxy, free_port, prepare_cluster, running, until
-from test_scenarios import inject, reconnect
+from shared_scenarios import inject, reconnect
 
 SHARED = REPOSITORY / "shard/client/tests"
 SCENARIOS = json.loads((SHARED / "scenarios.json").read_text())

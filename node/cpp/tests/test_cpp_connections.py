@@ -6,9 +6,9 @@ from pathlib import Path
 
 import odgm
 import pytest
+from certificates import make_certificates
 from drivers import SANITIZERS, Driver, create
 from nodes import DEADLINE, REPOSITORY, Node, Proxy, free_port, running
-from test_access import make_certificates
 
 
 def test_the_shared_cases_of_the_rule_for_moves() -> None:

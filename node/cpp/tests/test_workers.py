@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import socket
 import subprocess
 import sys
@@ -12,7 +11,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import odgm
-from nodes import DEADLINE, PROGRAM, REPOSITORY, Node, Proxy, prepare_cluster, running, until
+from drivers import built
+from nodes import DEADLINE, REPOSITORY, Node, Proxy, prepare_cluster, running, until
+from prerequisites import example
 
 EXAMPLES = REPOSITORY / "examples/workers"
 LOCKS = {"name": "locks", "partitions": 1, "replicas": 3}
@@ -33,11 +34,13 @@ class Worker:
 @contextlib.contextmanager
 def working(nodes: list[Node], directory: Path) -> Iterator[list[Worker]]:
     endpoints = ",".join(node.endpoint for node in nodes)
+    cpp = built("worker")
+    rust = example("worker")
     workers = [
         Worker(directory / "blocking", sys.executable, EXAMPLES / "worker.py", endpoints),
         Worker(directory / "asyncio", sys.executable, EXAMPLES / "worker_asyncio.py", endpoints),
-        Worker(directory / "cpp", Path(os.environ["CPP_DRIVERS"]) / "worker", endpoints),
-        Worker(directory / "rust", PROGRAM.parent / "examples/worker", endpoints),
+        Worker(directory / "cpp", cpp, endpoints),
+        Worker(directory / "rust", rust, endpoints),
     ]
     try:
         yield workers

@@ -1,49 +1,12 @@
 import asyncio
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import odgm
 import pytest
+from certificates import make_certificates
 from nodes import Node, until
 from odgm import aio
-
-
-def make_certificates(directory: Path) -> None:
-    new = [
-        "openssl",
-        "req",
-        "-x509",
-        "-nodes",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-    ]
-    signed = [
-        "-CA",
-        "ca.pem",
-        "-CAkey",
-        "ca.key",
-        "-addext",
-        "basicConstraints=CA:FALSE",
-    ]
-    for name, options in (
-        ("ca", []),
-        ("node", [*signed, "-addext", "subjectAltName=IP:127.0.0.1"]),
-        ("gate", signed),
-    ):
-        files = [
-            "-subj",
-            f"/CN={name}",
-            "-keyout",
-            f"{name}.key",
-            "-out",
-            f"{name}.pem",
-        ]
-        subprocess.run(
-            [*new, *files, *options], cwd=directory, check=True, capture_output=True
-        )
 
 
 def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 from nodes import DEADLINE, Node, Proxy
 from odgm import aio
-from test_scenarios import FIRST_STEP, THIS_PROCESS, inject
-from test_shared_cases import cases
+from shared_scenarios import FIRST_STEP, THIS_PROCESS, cases, inject
 
 
 async def test_scenarios(node: Node, name: str) -> None:

@@ -1,6 +1,5 @@
 """The cases that the Rust client passes too."""
 
-import json
 from typing import Any
 
 import odgm
@@ -9,10 +8,7 @@ from nodes import REPOSITORY
 from odgm._errors import from_refusal
 from odgm._failover import Check, Failover
 from odgm._retry import Retry
-
-
-def cases(name: str) -> Any:
-    return json.loads((REPOSITORY / "shard/client/tests" / name).read_text())
+from shared_scenarios import cases
 
 
 def refusal(code: str) -> odgm.Error:

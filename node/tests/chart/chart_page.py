@@ -18,7 +18,7 @@ import tempfile
 
 import yaml
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 SECRETS = "applied-secrets"
 RELEASE = ("grid", "./helm")
 

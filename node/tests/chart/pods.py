@@ -28,7 +28,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-CHART = str(pathlib.Path(__file__).resolve().parent.parent / "helm")
+CHART = str(pathlib.Path(__file__).resolve().parents[3] / "helm")
 CONTEXT = os.environ.get("ODGM_TEST_CONTEXT", "")
 IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.5.0")
 PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")

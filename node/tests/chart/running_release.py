@@ -13,7 +13,7 @@ import sys
 import tempfile
 import threading
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 RESOURCES = {"groupVersion": "apps/v1", "resources": [{"name": "statefulsets", "namespaced": True, "kind": "StatefulSet"}]}
 
 

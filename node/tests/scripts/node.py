@@ -4,7 +4,7 @@ node.py PROGRAM, run with a Python that has eclipse-zenoh.
 """
 import json, os, pathlib, re, signal, subprocess, sys, tempfile, time, urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
 os.environ["PYTHONPATH"] = str(ROOT / "node/python/src")  # the package odgm, for the programs that this one starts
 
@@ -65,7 +65,7 @@ def one_node(directory):
             "by age: INVALID_PARAMETER",
         ], printed
         watched(directory)
-        run(sys.executable, ROOT / ".ci/advanced.py", directory=directory)
+        run(sys.executable, ROOT / "node/tests/scripts/advanced.py", directory=directory)
         kinds(directory)
         for block in blocks("sh"):
             for line in block.splitlines():

@@ -19,7 +19,7 @@ from typing import Any
 
 import zenoh
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
 PAGE = ROOT / "docs/reference/protocol.md"
 ENDPOINT = "tcp/127.0.0.1:7447"  # the page's

@@ -20,7 +20,7 @@ import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 RECORD = ROOT / "node/odgm/tests/released/interface"
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
 KINDS = {str: "text", int: "number", float: "number", bool: "bool", type(None): "null"}

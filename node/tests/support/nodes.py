@@ -16,11 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
-PACKAGE = Path(__file__).resolve().parents[1]
-REPOSITORY = PACKAGE.parents[1]
-PROGRAM = Path(os.environ.get("ODGM", REPOSITORY / "target/debug/odgm")).resolve()
+REPOSITORY = Path(__file__).resolve().parents[3]
+PACKAGE = REPOSITORY / "node/python"
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
+PROGRAM = Path(os.environ.get("ODGM", TARGET / "debug/odgm")).resolve()
 DEADLINE = 60
 
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import yaml
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 NAME = "grid-odgm"
 # How long a pod may take to become ready.
 READY_TIMEOUT = 120.0
