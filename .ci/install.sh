@@ -3,7 +3,8 @@
 # Then starts the program, and runs the client of docs/build/rust.md as a separate project. Tests only what is committed.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-export CARGO_TARGET_DIR=$1
+export CARGO_TARGET_DIR
+CARGO_TARGET_DIR=$(realpath -m "$1")
 if ! git -C "$root" rev-parse --verify --quiet HEAD >/dev/null; then
     echo "no git repository here: not tried"
     exit 0
@@ -20,7 +21,7 @@ for package in tokio zenoh{,-transport,-protocol,-codec} odgm-{storage,transport
 done
 cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm "${unoptimized[@]}"
 from-git/bin/odgm --version
-"$root/.ci/install-python.sh" "$CARGO_TARGET_DIR" "$work/from-git/bin/odgm"
+"$root/.ci/install-python.sh" "$work/from-git/bin/odgm"
 
 git clone --quiet "$root" clone
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
@@ -29,7 +30,8 @@ mkdir packages
 # The packages are not in a registry, so they find each other through patches.
 settings=()
 for package in "$CARGO_TARGET_DIR"/package/*.crate; do
-    tar -xzf "$package" -C packages
+    # The files of a package have a fixed time, by which cargo would consider an earlier check current.
+    tar --touch -xzf "$package" -C packages
     directory=$(basename "$package" .crate)
     [[ ${directory%-*} == odgm ]] || settings+=(--config "patch.crates-io.${directory%-*}.path='$work/packages/$directory'")
 done
@@ -52,8 +54,6 @@ cargo add --quiet odgm --git "file://$root" --no-default-features
 cargo add --quiet tokio --features full
 awk '/^```$/ && code {exit} code {print} /^```rust/ {code = 1}' "$root/docs/build/rust.md" >src/main.rs
 cargo build --quiet
-exec 9>"$CARGO_TARGET_DIR/ci-ports"
-flock 9
 (cd .. && exec from-git/bin/odgm start 2>node.log) &
 node=$!
 until curl --silent --fail --noproxy '*' http://127.0.0.1:8090/readyz; do kill -0 "$node" && sleep 0.2 || exit 1; done

@@ -1,0 +1,57 @@
+# shellcheck shell=bash
+# Installs the tools of the checks, each in a directory of the cache. The other scripts source this file.
+cache=$(realpath -m "${ODGM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/odgm-ci}")
+tools=$cache/tools
+mkdir -p "$tools"
+
+# cached NAME COMMAND...: lets the command create $tools/NAME, unless the same command has completed that before.
+cached() (
+    directory=${tools:?}/$1
+    shift
+    exec 9>"$directory.lock"
+    flock 9
+    if [[ ! -f $directory/.installed || $(<"$directory/.installed") != "$*" ]]; then
+        rm -f "$directory/.installed"
+        rm -rf "$directory"
+        "$@" || exit
+        echo "$*" >"$directory/.installed"
+    fi
+)
+
+# conda_forge NAME PACKAGE...
+conda_forge() {
+    cached "$1" flock "$tools/micromamba.lock" \
+        micromamba create --quiet --yes --prefix "$tools/$1" --channel conda-forge "${@:2}"
+}
+
+# program NAME PACKAGE: puts a program on the PATH, unless the machine has it.
+program() {
+    if ! command -v "$1" >/dev/null; then
+        conda_forge "$@"
+        PATH=$PATH:$tools/$1/bin
+    fi
+}
+
+# virtual_environment NAME PACKAGE...: also puts its programs on the PATH.
+virtual_environment() {
+    local interpreter
+    interpreter=$(python3 -c 'import os, sys; print(os.path.realpath(sys.executable))')
+    cached "$1" create_virtual_environment "$interpreter" "$tools/$1" "${@:2}"
+    PATH=$tools/$1/bin:$PATH
+}
+create_virtual_environment() { "$1" -m venv "$2" && "$2/bin/pip" install --quiet --disable-pip-version-check "${@:3}"; }
+
+# debian PROGRAM[:PACKAGE]...: installs the packages of the missing programs in the system. An absolute path can name
+# any other file.
+debian() (
+    missing=()
+    for name; do
+        [[ $name == /* && -e ${name%:*} ]] || command -v "${name%:*}" >/dev/null || missing+=("${name#*:}")
+    done
+    ((${#missing[@]})) || exit 0
+    as_root=(flock --close "$tools/apt.lock")
+    ((EUID == 0)) || as_root+=(sudo)
+    "${as_root[@]}" apt-get update -qq
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
+        -o DPkg::Lock::Timeout=300 "${missing[@]}" >/dev/null
+)
