@@ -63,13 +63,18 @@ def run_file(items: list[pytest.Item]) -> None:
 def run_child(items: list[pytest.Item]) -> None:
     config = items[0].config
     command = in_new_network() if items[0].get_closest_marker("own_network") else []
+    command += [sys.executable, "-m", "pytest", "-n0", "-pno:cacheprovider"]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ODGM_")}
     if marker := items[0].get_closest_marker("older_zenoh"):
-        command += ["env", f"PYTHONPATH={older_zenoh(*marker.args)}"]
+        environment["PYTHONPATH"] = str(older_zenoh(*marker.args))
+        # The shared fixtures import the Python client, which needs a current zenoh.
+        command.append("--noconftest")
+    directory = config._tmp_path_factory.mktemp(items[0].path.stem)  # type: ignore[attr-defined]
     with tempfile.NamedTemporaryFile("r") as file:
-        command += [sys.executable, "-m", "pytest", "-n0", "-pno:cacheprovider", f"--child-reports={file.name}"]
-        command += [f"--config-file={config.inipath}", f"--tb={config.option.tbstyle}"]
+        command.append(f"--child-reports={file.name}")
+        command += [f"--config-file={config.inipath}", f"--basetemp={directory}", f"--tb={config.option.tbstyle}"]
         command += [f"{config.rootpath}/{item.nodeid}" for item in items]
-        child = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        child = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         reports = [config.hook.pytest_report_from_serializable(config=config, data=json.loads(line)) for line in file]
     finished = {report.nodeid for report in reports if report.when == "teardown"}
     expected_code = pytest.ExitCode.TESTS_FAILED if any(report.failed for report in reports) else pytest.ExitCode.OK
