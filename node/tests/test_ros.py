@@ -110,6 +110,16 @@ def store(node: Node, ros: Ros, topic: str, text: str, *options: int) -> None:
     wait_for(node, topic, text)
 
 
+def recover_after(robot: list[str], node: Node, observed: Ros, topic: str, text: str) -> None:
+    """Returns when the node has judged the cache of `observed`, and then stored `text` from another publisher.
+
+    The node has one request in flight for each topic, and the lost sample needs a later request.
+    """
+    until(lambda: observed("was_asked", topic))
+    with Ros(robot, **losing("put")) as other:
+        store(node, other, topic, text, LOST)
+
+
 def problems(node: Node) -> str:
     return " ".join(f"{it['message']}. {it['remedy']}" for it in node.run("status")["problems"])
 
@@ -180,14 +190,19 @@ def test_a_restart_recovers_new_samples_and_repeats_no_old_one(robot: list[str],
         with Ros(robot) as other:
             store(node, other, "latched/replaced", "new")
         node.run("delete", f"latched/{key_of('latched/deleted')}")
+        before_restart = all_stored(node, "latched/deleted")
         node.kill()
         for topic in "latched/updated", "series/updated":
             ros("publish", topic, "new")
+        for topic in "latched/replaced", "latched/deleted":
+            ros("observe", topic)
         with running([node]):
             until(lambda: all_stored(node, "latched/updated") == all_stored(node, "series/updated") == ["old", "new"])
-            store(node, ros, "latched/afterwards", "new")
-            assert all_stored(node, "latched/replaced") == ["old", "new"]
+            recover_after(robot, node, ros, "latched/replaced", "last")
+            assert all_stored(node, "latched/replaced") == ["old", "new", "last"]
             assert stored(node, "latched/deleted") == []
+            recover_after(robot, node, ros, "latched/deleted", "last")
+            assert all_stored(node, "latched/deleted") == [*before_restart, "last"]
 
 
 def test_a_new_leader_recovers_a_sample_of_the_election(robot: list[str], tmp_path: Path) -> None:

@@ -259,9 +259,16 @@ def test_pages_report_an_outage_and_then_catch_up(page: Page, origin: str, tmp_p
 
 
 def test_wrong_options_of_streams_and_arrays_are_refused(node: Node) -> None:
-    for wrong in "heartbeat=5s", "after=x":
-        assert call(node, "GET", f"/odgm/@ev/default/**?{wrong}", Accept="text/event-stream").status == 400
-    assert call(node, "PUT", "/odgm/default/*.json?key=a", "1").status == 405
+    def refusal(response: http.client.HTTPResponse) -> tuple[int, str, str]:
+        error = json.load(response)
+        return response.status, error["code"], error["message"]
+
+    causes = {"heartbeat=5s": "heartbeat must be 1 or 0", "after=x": "after must be the id of an event"}
+    for wrong, cause in causes.items():
+        response = call(node, "GET", f"/odgm/@ev/default/**?{wrong}", Accept="text/event-stream")
+        assert refusal(response) == (400, "INVALID_PARAMETER", cause)
+    response = call(node, "PUT", "/odgm/default/*.json?key=a", "1")
+    assert refusal(response) == (405, "UNSUPPORTED", "a list can only be read")
 
 
 def test_http_and_the_command_line_read_filters_alike(node: Node, grid: odgm.Grid) -> None:

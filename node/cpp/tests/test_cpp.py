@@ -374,7 +374,7 @@ def test_a_cancelled_worker_releases_its_claim(cpp: Driver, grid: odgm.Grid, nod
     things.put("job", "x")
     cpp.connect(node.endpoint, things.name)
     cpp("claim", id="w", max_attempts=1)
-    cpp.result("claim", id="next", wait=60_000, cancel_after=10)
+    assert cpp.fails("claim", id="next", wait=60_000, cancel_after=10) == "CANCELLED"
     cpp("drop", id="w")
     again = things.claim()
     assert again and again.attempt == 1

@@ -50,6 +50,7 @@ class RosNode:
         self.publishers: dict[str, ext.AdvancedPublisher] = {}
         self.gid = os.urandom(16)
         self.sequence = 0
+        self.asked: set[str] = set()
 
     def publish(self, topic: str, text: str, size: int = 0, depth: int = 1) -> None:
         if topic not in self.publishers:
@@ -64,6 +65,14 @@ class RosNode:
         self.sequence += 1
         attachment = struct.pack("<qqB", self.sequence, time.time_ns(), 16) + self.gid
         self.publishers[topic].put(serialize(text.ljust(size)), attachment=attachment)
+
+    def observe(self, topic: str) -> None:
+        """Notes whether the cache of this process is queried from now on."""
+        cache = f"{key_of(topic)}/@adv/pub/{self.session.zid()}/**"
+        self.session.declare_queryable(cache, lambda _: self.asked.add(topic))
+
+    def was_asked(self, topic: str) -> bool:
+        return topic in self.asked
 
     def history(self, topic: str, depth: int = 1) -> list[str]:
         """Returns the replies to the query of a new subscriber. ROS discards those without its attachment."""
