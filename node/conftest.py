@@ -27,7 +27,10 @@ pytest.register_assert_rewrite("commands", "drivers", "shared_scenarios", "upgra
 # These need a second build of the program, so they run only by name.
 collect_ignore = ["tests/test_arm64.py", "tests/test_upgrade.py"]
 # These files start first, so that no worker begins a long file when the others are about to finish.
-LONGEST_FILES = ["containers", "cpp", "workers", "console", "ros", "power_cuts", "sync_in_the_field", "web", "files"]
+LONGEST_FILES = [
+    "power_cuts", "containers", "console", "cpp", "ros", "web", "monitoring", "packages", "workers",
+    "sync_in_the_field", "applications", "interface", "files", "sync", "ros_messages", "fleet", "documents",
+]
 # The tests spend more time waiting than computing.
 WORKERS_PER_CORE = 3
 MAX_WORKERS = 12
@@ -151,7 +154,8 @@ def browser() -> Iterator["Browser"]:
     # The other tests run without this package.
     from playwright.sync_api import sync_playwright
 
-    chromium = shutil.which("chromium")
-    require(chromium, "`chromium` on the PATH")
+    # The headless shell opens a page with much less processor time than the whole browser.
+    chromium = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+    require(chromium, "`chromium-headless-shell` or `chromium` on the PATH")
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=chromium, args=["--no-proxy-server"])

@@ -15,6 +15,7 @@ from prerequisites import require
 from stateful_set import NAME, StatefulSet, build_image, has_engine, run
 
 WRITERS = 4
+PAUSE_SECONDS = 0.05
 # How long a client retries a write. Nodes remember its request id slightly longer.
 WRITE_TIMEOUT = 45.0
 pytestmark = pytest.mark.needs("helm", "openssl", "strip")
@@ -28,9 +29,10 @@ class Client:
         self.sessions: dict[str, zenoh.Session] = {}
         self.open = contextlib.ExitStack()
         self.pod = 0
+        self.address = pods.address(self.pod)
 
     def session(self) -> zenoh.Session | None:
-        address = self.pods.address(self.pod)
+        address = self.address
         if address and address not in self.sessions:
             config = zenoh.Config()
             config.insert_json5("mode", '"client"')
@@ -52,6 +54,7 @@ class Client:
                 return
             time.sleep(0.05)
             self.pod = next((pod for pod in [*range(self.pod + 1, 5), *range(5)] if self.pods.is_ready(pod)), 0)
+            self.address = self.pods.address(self.pod)
         raise TimeoutError(f"{name} was not acknowledged in {WRITE_TIMEOUT:.0f} s")
 
 
@@ -70,7 +73,7 @@ class Writer(threading.Thread):
         client, own = Client(self.pods), uuid.uuid4().hex[:8]
         with client.open:
             for number in itertools.count():
-                if self.stop.is_set():
+                if self.stop.wait(PAUSE_SECONDS):
                     self.failed = ""
                     return
                 begun = time.monotonic()

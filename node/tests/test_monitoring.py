@@ -50,6 +50,7 @@ CASES = {
     "OdgmCertificateExpiring": ("odgm_certificate_expiry_timestamp_seconds", "9000000x180", "900000x180"),
     "OdgmUpgradeNotFinalized": ("odgm_upgrade_pending", "1x180", "1x4400"),
 }
+AFTER_DAYS = "OdgmUpgradeNotFinalized"
 OTHER_SERIES = {
     "odgm_disk_kept_bytes": "50x180",
     "odgm_disk_total_bytes": "1000x180",
@@ -82,13 +83,17 @@ def test_each_alert_fires_alone_for_its_fault(tmp_path: Path) -> None:
         values = OTHER_SERIES | {name: bad if alert == firing else good for alert, (name, good, bad) in CASES.items()}
         series = [{"series": selector(name), "values": them} for name, them in values.items()]
         expected = [{"labels": f'{{alertname="{firing}"}}', "value": 1}] if firing else []
-        time = "73h" if firing == "OdgmUpgradeNotFinalized" else "179m"
+        time = "73h" if firing == AFTER_DAYS else "179m"
         check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": time}
         return {"interval": "1m", "input_series": series, "promql_expr_test": [check | {"exp_samples": expected}]}
 
-    tests = {"rule_files": [str(RULES_FILE)], "tests": [scenario(alert) for alert in [None, *CASES]]}
-    (tmp_path / "tests.yaml").write_text(json.dumps(tests))
-    subprocess.run(["promtool", "test", "rules", tmp_path / "tests.yaml"], check=True)
+    def evaluate(interval: str, alerts: list[str | None]) -> None:
+        tests = {"rule_files": [str(RULES_FILE)], "evaluation_interval": interval, "tests": list(map(scenario, alerts))}
+        (tmp_path / "tests.yaml").write_text(json.dumps(tests))
+        subprocess.run(["promtool", "test", "rules", tmp_path / "tests.yaml"], check=True)
+
+    evaluate("1m", [None, *(alert for alert in CASES if alert != AFTER_DAYS)])
+    evaluate("1h", [AFTER_DAYS])
 
 
 def test_the_manual_has_every_alert_and_metric() -> None:
