@@ -16,7 +16,7 @@ trap '[[ -z $node ]] || { kill "$node" && wait "$node"; } || true; rm -rf "$work
 cd "$work"
 # The workspace optimizes some crates for its tests, which would only slow this build down.
 unoptimized=()
-for package in tokio zenoh{,-transport,-protocol,-codec} odgm-{storage,transport,shard-protocol,shard-server}; do
+for package in tokio zenoh{,-transport,-protocol,-codec} odgm-{storage,transport,shard-protocol,shard-state,shard-server}; do
     unoptimized+=(--config "profile.dev.package.$package.opt-level=0")
 done
 cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm "${unoptimized[@]}"
