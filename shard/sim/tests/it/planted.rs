@@ -58,17 +58,17 @@ fn a_read_before_the_first_commit_of_the_term_is_detected() {
 
 #[test]
 fn a_dropped_truncation_is_detected() {
-    finds(Bug::DropTruncation, 24, "no failure without a fault");
+    finds(Bug::DropTruncation, 3, "no failure without a fault");
 }
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 2, "no failure without a fault");
+    finds(Bug::IgnoreFailedFsync, 22, "no failure without a fault");
 }
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds_among(Replication::Raft, Bug::ReuseReplicaId, 7, "leader completeness", |plan| {
+    finds_among(Replication::Raft, Bug::ReuseReplicaId, 23, "leader completeness", |plan| {
         plan.faults.contains(&Kind::Rebuild)
     });
 }
@@ -93,7 +93,7 @@ fn a_stalled_log_time_is_detected() {
 #[test]
 fn trusting_a_restored_volume_is_detected() {
     let suits = |plan: &Plan| plan.faults.contains(&Kind::RestoredVolume);
-    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 90, "election safety", suits);
+    finds_among(Replication::Raft, Bug::TrustRestoredVolume, 226, "election safety", suits);
 }
 
 #[test]
@@ -103,22 +103,22 @@ fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
 
 #[test]
 fn a_follower_that_breaks_its_promise_is_detected() {
-    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 31);
+    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 151);
 }
 
 #[test]
 fn a_lease_measured_from_a_late_reply_is_detected() {
-    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 8);
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 56);
 }
 
 #[test]
 fn a_lease_based_on_the_leaders_own_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 20);
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 76);
 }
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 84);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 20);
 }
 
 #[test]
@@ -143,22 +143,22 @@ fn a_token_that_does_not_grow_is_detected() {
 
 #[test]
 fn a_waiter_that_is_overtaken_is_detected() {
-    finds_in_coordination(Bug::RepeatLosesPlace, 2, "first come, first served");
+    finds_in_coordination(Bug::RepeatLosesPlace, 1, "first come, first served");
 }
 
 #[test]
 fn an_item_that_is_claimed_twice_at_once_is_detected() {
-    finds_in_coordination(Bug::ClaimStaysQueued, 4, "claims");
+    finds_in_coordination(Bug::ClaimStaysQueued, 1, "claims");
 }
 
 #[test]
 fn an_item_that_is_finished_twice_is_detected() {
-    finds_in_coordination(Bug::FinishAbsentItem, 23, "finished once");
+    finds_in_coordination(Bug::FinishAbsentItem, 1, "finished once");
 }
 
 #[test]
 fn an_item_that_is_never_offered_again_is_detected() {
-    finds_in_coordination(Bug::ForgetExpiredClaim, 4, "claims");
+    finds_in_coordination(Bug::ForgetExpiredClaim, 1, "claims");
 }
 
 #[test]
@@ -168,17 +168,17 @@ fn a_merge_that_loses_a_field_is_detected() {
 
 #[test]
 fn an_expiry_that_is_not_counted_is_detected() {
-    finds_in_coordination(Bug::ExpiryIsNoAttempt, 4, "attempts");
+    finds_in_coordination(Bug::ExpiryIsNoAttempt, 1, "attempts");
 }
 
 #[test]
 fn a_retry_without_a_delay_is_detected() {
-    finds_in_coordination(Bug::RetryAtOnce, 5, "attempts");
+    finds_in_coordination(Bug::RetryAtOnce, 2, "attempts");
 }
 
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
-    finds_in_coordination(Bug::ForgetLostClaim, 60, "attempts");
+    finds_in_coordination(Bug::ForgetLostClaim, 17, "attempts");
 }
 
 /// Searches with locks and queues, under these faults at random times.
@@ -191,15 +191,15 @@ fn finds_by_clocks(faults: &[Kind], bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 23, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 74, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 1, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 117, "leases");
 }
 
 #[test]
 fn a_clock_step_that_costs_a_waiter_its_place_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 35, "first come, first served");
+    finds_by_clocks(&[Kind::ClockSet], Bug::PlacesIgnoreSteps, 12, "first come, first served");
 }

@@ -46,8 +46,8 @@ fn a_transfer_loses_no_put_on_a_slow_link() {
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 2, "a majority serves");
-    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 7, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 41, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 1, "a majority serves");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
         Bug::RidWindowInLogTime,
         Raft,
         &[Kind::ClockJump, Kind::Latency, Kind::Kill, Kind::Partition],
-        25,
+        142,
         "exactly once",
     );
 }
@@ -92,7 +92,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
         Plan { pace: Duration::from_millis(80), ..plan }
     });
     let invariants = ["no failure without a fault", "convergence"];
-    search(Bug::AppendAcrossPurge, plans, 9, None, &invariants);
+    search(Bug::AppendAcrossPurge, plans, 2, None, &invariants);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_rebuilt_replica_asks_again_for_its_promise() {
         shards: 1,
         ..Plan::of_kind(Mst, seed)
     });
-    search(Bug::RecallOnce, plans, 23, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
+    search(Bug::RecallOnce, plans, 11, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn inherited_entries_reach_all_replicas() {
 
 #[test]
 fn a_sample_undoes_no_later_command() {
-    finds(Bug::CommandOvertakesSample, Raft, &[Kind::SlowTransfer], 5, "the newest write wins");
+    finds(Bug::CommandOvertakesSample, Raft, &[Kind::SlowTransfer], 2, "the newest write wins");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
     for (bug, scenario, hint) in [
         (Bug::SamplesByWallClock, Scenario::LateSampleWithAFastClock, 1),
         (Bug::SamplesByWallClock, Scenario::SnapshotWithAFastClock, 1),
-        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 4),
+        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 5),
     ] {
         let plans = (1..).map(|seed| Plan {
             faults: vec![Kind::SlowTransfer],
