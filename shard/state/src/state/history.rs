@@ -2,12 +2,12 @@
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
-//! | `History` | revision (8, big-endian) | see [`change_row`] |
-//! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`], then of its reach if it has one |
+//! | `History` | revision (8, big-endian) | see `change_row` |
+//! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of `Block`, then of its reach if it has one |
 //!
-//! The changes form a [sequence](super::sequence), so the rows to remove are known without a read. Size and
+//! The changes form a `sequence`, so the rows to remove are known without a read. Size and
 //! age are tracked per block of consecutive changes; the newest block is part of the counters. When a change
-//! is no longer retained, [`Bounds::start`] moves past it at once. Rows are removed later, a few with each
+//! is no longer retained, `Bounds::start` moves past it at once. Rows are removed later, a few with each
 //! command, so that no command is slow after a long pause or after the limit is lowered. The result does not
 //! depend on how commands are split across calls.
 

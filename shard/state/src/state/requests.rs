@@ -1,6 +1,6 @@
 //! Remembered outcomes: a retry with the same request id within the window gets the first outcome.
 //!
-//! The outcomes are stored in a queue, oldest first. Each command removes up to [`FORGET_PER_COMMAND`]
+//! The outcomes are stored in a queue, oldest first. Each command removes up to `FORGET_PER_COMMAND`
 //! outcomes that are outside the window from the front. An apply is therefore short even after a pause, and
 //! the result does not depend on how commands are split across batches or calls. An outcome outside the
 //! window counts as forgotten even while its row exists.
