@@ -10,7 +10,7 @@ use std::time::Duration;
 use odgm_shard_protocol::object::{GroupId, NodeId, ObjectId, ObjectKey, ReplicaId, Value};
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard_server::replication::mst::MstRouter;
-use odgm_shard_server::replication::raft::{RaftRouter, RaftShard, RaftShardOptions, ReplicaData};
+use odgm_shard_server::replication::raft::{RaftRouter, RaftShard, RaftShardOptions, ReadMode, ReplicaData};
 use odgm_shard_server::replication::{
     ReplicaParts, Role, ShardFactory, ShardState, ShardStatus, WriteOptions,
 };
@@ -51,12 +51,16 @@ impl Cluster {
     }
 
     async fn with_groups(seed: u64, groups: u64) -> Self {
+        Cluster::with_options(seed, groups, RaftShardOptions::default()).await
+    }
+
+    async fn with_options(seed: u64, groups: u64, options: RaftShardOptions) -> Self {
         let timer = Sim::timer();
         let (network, dir) = (SimNetwork::new(seed, timer.clone()), tempfile::tempdir().unwrap());
         let (mut all_links, mut groups) = (Vec::new(), vec![Group::new(); groups as usize]);
         for node in NODES {
-            let options = LinkOptions::new("test", PeerId(node), name(node), 1);
-            let links = Links::open(network.session(&name(node)), timer.clone(), options).unwrap();
+            let link = LinkOptions::new("test", PeerId(node), name(node), 1);
+            let links = Links::open(network.session(&name(node)), timer.clone(), link).unwrap();
             let router = RaftRouter::<Sim>::new(links.clone());
             let receiving = router.clone();
             links.serve(Arc::new(move |incoming: Incoming| receiving.receive(incoming)));
@@ -64,7 +68,7 @@ impl Cluster {
                 node: NodeId(node),
                 raft_router: router,
                 mst_router: MstRouter::new(links.clone()),
-                raft: RaftShardOptions::default(),
+                raft: options.clone(),
                 writes: WriteOptions::default(),
             };
             all_links.push(links);
@@ -264,22 +268,25 @@ fn first_listed_replica_becomes_the_leader_of_a_new_raft_group() {
 
 #[test]
 fn overlapping_reads_and_writes_succeed_with_the_longest_supported_round_trip() {
-    Sim::with_seed(0).block_on(async {
-        let cluster = Cluster::start(0).await;
-        await_write(&cluster.groups[0], &NODES, 0).await;
-        let leader = leader(&cluster.groups[0], &NODES).unwrap();
-        let latency = Duration::from_millis(185)..=Duration::from_millis(195);
-        cluster.network.set_faults(Faults { latency, ..Faults::default() });
-        let requests = (0..400).map(|number| async move {
-            Sim::sleep(Duration::from_millis(37 * number)).await;
-            leader.read_barrier().await.unwrap();
-            if number % 100 == 99 {
-                leader.write(put("alice", "2")).await.unwrap();
-            }
+    for reads in [ReadMode::Lease, ReadMode::Index] {
+        Sim::with_seed(0).block_on(async {
+            let cluster =
+                Cluster::with_options(0, 1, RaftShardOptions { reads, ..RaftShardOptions::default() }).await;
+            await_write(&cluster.groups[0], &NODES, 0).await;
+            let leader = leader(&cluster.groups[0], &NODES).unwrap();
+            let latency = Duration::from_millis(185)..=Duration::from_millis(195);
+            cluster.network.set_faults(Faults { latency, ..Faults::default() });
+            let requests = (0..400).map(|number| async move {
+                Sim::sleep(Duration::from_millis(37 * number)).await;
+                leader.read_barrier().await.unwrap();
+                if number % 100 == 99 {
+                    leader.write(put("alice", "2")).await.unwrap();
+                }
+            });
+            futures_util::future::join_all(requests).await;
+            cluster.stop().await;
         });
-        futures_util::future::join_all(requests).await;
-        cluster.stop().await;
-    });
+    }
 }
 
 #[test]
