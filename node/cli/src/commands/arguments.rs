@@ -78,11 +78,10 @@ impl Cli {
     /// # Errors
     /// Returns clap's usage errors, and the help and version texts.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let definition = Cli::definition();
-        let mut command = definition.clone();
-        command.build();
-        let line = dashes::protect(&command, line.into_iter().collect())?;
-        let cli = Cli::from_arg_matches(&groups::apply(definition).try_get_matches_from(&line)?)?;
+        let line: Vec<_> = line.into_iter().collect();
+        // The whole definition takes longer to build than most commands take to run. Only help and errors need it.
+        let (cli, line) = Cli::parse_with(Cli::named_in(&line), &line)
+            .or_else(|_| Cli::parse_with(Cli::definition(), &line))?;
         if matches!(
             cli.command,
             Command::Start(_)
@@ -98,11 +97,31 @@ impl Cli {
             return Ok(cli);
         }
         let chosen = cli.common.context.as_deref().filter(|name| !name.is_empty());
-        match contexts::apply(Cli::command(), chosen, contexts::file()) {
+        match contexts::apply(Cli::command, chosen, contexts::file()) {
             Ok(None) => Ok(cli),
             Ok(Some(command)) => Cli::from_arg_matches(&command.try_get_matches_from(line)?),
-            Err(wrong) => Err(command.error(ErrorKind::ValueValidation, wrong)),
+            Err(wrong) => Err(Cli::definition().error(ErrorKind::ValueValidation, wrong)),
         }
+    }
+
+    /// Returns a definition in which only the commands that occur in the line have their arguments.
+    fn named_in(line: &[OsString]) -> clap::Command {
+        let occurs = |name: &str| line.iter().any(|word| word == name);
+        Cli::command().mut_subcommands(|command| {
+            let is_named = occurs(command.get_name()) || command.get_all_aliases().any(occurs);
+            if is_named { command } else { clap::Command::new(command.get_name().to_owned()) }
+        })
+    }
+
+    /// Also returns the line as clap has received it.
+    fn parse_with(
+        definition: clap::Command,
+        line: &[OsString],
+    ) -> Result<(Self, Vec<OsString>), clap::Error> {
+        let mut built = definition.clone();
+        built.build();
+        let line = dashes::protect(&built, line.to_vec())?;
+        Ok((Cli::from_arg_matches(&groups::apply(definition).try_get_matches_from(&line)?)?, line))
     }
 }
 

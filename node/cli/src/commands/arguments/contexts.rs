@@ -100,7 +100,7 @@ pub(in crate::commands) fn file() -> Option<PathBuf> {
 /// # Errors
 /// Fails if the file is invalid or the context does not exist.
 pub(super) fn apply(
-    command: Command,
+    command: fn() -> Command,
     chosen: Option<&str>,
     file: Option<PathBuf>,
 ) -> Result<Option<Command>, String> {
@@ -112,7 +112,7 @@ pub(super) fn apply(
     let Some(name) = chosen.map(str::to_owned).or_else(|| contexts.current.take()) else { return Ok(None) };
     let defaults = contexts.select(&name, path)?.defaults();
     let with = |command: Command, (id, values)| command.mut_arg(id, |arg| arg.default_values(values));
-    Ok(Some(defaults.into_iter().fold(command, with)))
+    Ok(Some(defaults.into_iter().fold(command(), with)))
 }
 
 /// Returns the settings of a second cluster, with complete endpoints. No argument or variable overrides them.
@@ -164,7 +164,7 @@ contexts:
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contexts.yaml");
         std::fs::write(&path, file).unwrap();
-        let command = apply(Cli::command(), chosen, Some(path))?.unwrap_or_else(Cli::command);
+        let command = apply(Cli::command, chosen, Some(path))?.unwrap_or_else(Cli::command);
         let line = ["odgm", "get", "users/alice"].iter().chain(arguments);
         let matches = command.try_get_matches_from(line).map_err(|error| error.to_string())?;
         let mut common = Cli::from_arg_matches(&matches).unwrap().common;
@@ -198,7 +198,7 @@ contexts:
             let refused = read(file, chosen, &[]).unwrap_err();
             assert!(refused.contains(reason), "{refused}");
         }
-        assert!(apply(Cli::command(), None, None).unwrap().is_none());
-        assert!(apply(Cli::command(), Some("a"), None).unwrap_err().contains("HOME"));
+        assert!(apply(Cli::command, None, None).unwrap().is_none());
+        assert!(apply(Cli::command, Some("a"), None).unwrap_err().contains("HOME"));
     }
 }
