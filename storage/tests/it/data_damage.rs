@@ -11,6 +11,7 @@ use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, Row, Writ
 
 use crate::data::engine;
 use crate::data_fjall::copy_tree;
+use crate::padding::used_length;
 
 const BATCHES: u32 = 40;
 
@@ -28,7 +29,7 @@ fn written(dir: &Path) -> Vec<Vec<Row>> {
     // A journal is a 64 MiB sparse file; truncating the hole makes copies fast.
     for path in files(dir, Path::new("1")).iter().filter(|path| kind(path) == "journal") {
         let path = dir.join(path);
-        let used = std::fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
+        let used = used_length(&std::fs::read(&path).unwrap());
         std::fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(used as u64 + 64).unwrap();
     }
     content
@@ -90,7 +91,7 @@ fn a_flipped_bit_in_any_file_is_never_served() {
     let paths = files(&good, Path::new(""));
     for path in paths {
         let bytes = std::fs::read(good.join(&path)).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let used = used_length(&bytes);
         kinds.insert(kind(&path));
         let step = 1 + used / 8;
         for at in (0..used).step_by(step) {
@@ -125,7 +126,7 @@ fn journal(dir: &Path) -> (PathBuf, Vec<u8>) {
     let journals = files(dir, Path::new("1"));
     let path = journals.into_iter().rfind(|path| path.extension().is_some_and(|end| end == "jnl")).unwrap();
     let bytes = std::fs::read(dir.join(&path)).unwrap();
-    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    let used = used_length(&bytes);
     (dir.join(&path), bytes[..used].to_vec())
 }
 

@@ -13,6 +13,7 @@ use odgm_storage::log::{GroupId, LogPosition, LogState, wait_durable};
 
 use crate::composite::{append, open_at, own, put, snapshot, value};
 use crate::data_fjall::copy_tree;
+use crate::padding::used_length;
 
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(7), GroupId(8)];
 pub(crate) const HIT: GroupId = GroupId(7);
@@ -74,7 +75,7 @@ fn made(log: LogBackend) -> tempfile::TempDir {
 
 /// Returns the length of a file without its trailing zeroes.
 fn used(path: &Path) -> usize {
-    std::fs::read(path).unwrap().iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+    used_length(&std::fs::read(path).unwrap())
 }
 
 /// Returns the contents of all files under `dir`, keyed by relative path.

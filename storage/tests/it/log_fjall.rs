@@ -17,6 +17,7 @@ use odgm_storage::log::{
 };
 
 use crate::log_script::{Model, State, call, held, listed, script};
+use crate::padding::used_length;
 
 fn open(dir: &Path) -> odgm_storage::Result<Arc<FjallLog>> {
     let options = FjallLogOptions { memtable_bytes: 1 << 20, cache_bytes: 0, sync: SyncPolicy::Batch };
@@ -57,7 +58,7 @@ fn files(dir: &Path, into: &mut Vec<PathBuf>) {
 fn content(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     fs::File::open(path).unwrap().read_to_end(&mut bytes).unwrap();
-    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let end = used_length(&bytes);
     bytes.truncate(end);
     bytes
 }

@@ -34,6 +34,7 @@ mod log_kill;
 mod log_model;
 mod log_script;
 mod log_space;
+mod padding;
 mod skip;
 mod snapshot;
 mod snapshot_crash;

@@ -1,5 +1,6 @@
 //! Scripts of snapshot store operations, and a simple model of the expected contents.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,8 +36,12 @@ pub(crate) fn created(index: u64) -> u64 {
 }
 
 pub(crate) fn content_of(index: u64) -> Vec<u8> {
+    // The tests repeat a script for each of its calls, and an unoptimized loop over the bytes is slow.
+    thread_local!(static GENERATED: RefCell<BTreeMap<u64, Vec<u8>>> = RefCell::default());
     let bytes = if index % 397 == 13 { FRAME_BYTES + 5 } else { (index * 37 % 3000) as usize };
-    (0..bytes).map(|at| if at < bytes / 2 { index as u8 } else { ((at as u64 * index) >> 3) as u8 }).collect()
+    let byte = |at| if at < bytes / 2 { index as u8 } else { ((at as u64 * index) >> 3) as u8 };
+    GENERATED
+        .with_borrow_mut(|all| all.entry(index).or_insert_with(|| (0..bytes).map(byte).collect()).clone())
 }
 
 /// Returns a random script in which each snapshot has a unique index.

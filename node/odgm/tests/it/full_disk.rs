@@ -56,15 +56,15 @@ fn object(number: usize) -> ObjectKey {
 
 /// Returns incompressible bytes.
 fn value(number: usize) -> Vec<u8> {
+    let mut bytes = vec![0; VALUE_BYTES];
     let mut noise = number as u64 + 1;
-    std::iter::repeat_with(|| {
+    for word in bytes.as_chunks_mut().0 {
         noise ^= noise << 13;
         noise ^= noise >> 7;
         noise ^= noise << 17;
-        (noise >> 32) as u8
-    })
-    .take(VALUE_BYTES)
-    .collect()
+        *word = noise.to_le_bytes();
+    }
+    bytes
 }
 
 /// Retries a put until it is accepted. Returns the last error if the deadline passes first.
