@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,6 +12,7 @@ from typing import Any
 import odgm
 import pytest
 import ros_stand_in
+from machines import other_machine
 from nodes import Node, free_port, prepare_cluster, running, until
 from prerequisites import older_zenoh
 from ros_stand_in import key_of, serialize, text_of
@@ -59,17 +59,8 @@ class Ros(contextlib.ExitStack):
 @pytest.fixture(scope="module")
 def robot() -> Iterator[list[str]]:
     """Another machine, on which the router of ROS runs."""
-    assert "eth0" not in dict(socket.if_nameindex()).values(), "the network namespace is not new"
-    with subprocess.Popen(["unshare", "--net", "cat"], stdin=subprocess.PIPE) as holder:
-        namespace = f"/proc/{holder.pid}/ns/net"
-        until(lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
-        machine = ["nsenter", f"--net={namespace}"]
-        subprocess.run(f"ip link add eth0 type veth peer name eth0 netns {holder.pid}".split(), check=True)
-        for host, prefix in enumerate([[], machine], 1):
-            commands = f"link set lo up\naddress add 10.77.0.{host}/24 dev eth0\nlink set eth0 up\n"
-            subprocess.run([*prefix, "ip", "-batch", "-"], input=commands, text=True, check=True)
-        with Ros(machine, "router"):
-            yield machine
+    with other_machine() as machine, Ros(machine, "router"):
+        yield machine
 
 
 def joined(nodes: list[Node], mode: str = "router") -> list[Node]:

@@ -7,6 +7,7 @@ pub(super) mod dialing;
 pub(super) mod follower;
 pub(super) mod key_expr;
 pub(super) mod large;
+mod linger;
 pub(super) mod links;
 pub(super) mod presence;
 pub(super) mod runtime;
@@ -17,11 +18,12 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 13] = [
+    const VERIFIED: [(&str, &str); 14] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
         ("large", "1.10.2"),
+        ("linger", "1.10.2"),
         ("links", "1.10.2"),
         ("presence", "1.10.2"),
         ("runtime", "1.10.2"),

@@ -36,6 +36,7 @@ use zenoh_transport::{
 };
 
 use super::follower::{Follower, Processes, is_same};
+use super::linger;
 use super::succession::{self, Succession, Tenure};
 use crate::endpoint;
 use crate::endpoint::LOCAL_PROTOCOL;
@@ -208,7 +209,7 @@ impl TransportGuard {
     /// only if the peer is still absent a moment later.
     fn lose(&self, peer: u128, is_back: impl Fn() -> bool + Send + 'static) {
         let Some((peer, transport, opened)) = standing(&self.last, peer) else { return };
-        tokio::spawn(async move {
+        linger::spawn_on_own_thread(async move {
             let left = JOIN_TIME.saturating_sub(opened.elapsed());
             if !left.is_zero() {
                 tokio::time::sleep(left).await;
@@ -395,6 +396,8 @@ impl TransportPeerEventHandler for Watched {
     fn del_link(&self, lost: Link) {
         if let Some(links) = self.standing(|known| known.retain(|link| *link != lost)) {
             self.close_all(links);
+        } else if self.is_supervised && self.transport.get_links().is_ok_and(|links| links.is_empty()) {
+            linger::remove_routes_early(self.transport.clone(), self.peer.clone(), self.closed.clone());
         }
         *self.lost() = Some(lost);
     }
