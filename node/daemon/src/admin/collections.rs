@@ -17,6 +17,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::configured_collections::missing_collection;
 use crate::admin::handles::{Admin, AdminCall};
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
@@ -78,7 +79,7 @@ pub(super) fn describe(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal
     let map = ClusterMap::read(&system.raft.view())?;
     let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
     let (name, collection) =
-        found.ok_or_else(|| Refusal::new(Code::NoCollection, format!("no collection {name:?}")))?;
+        found.ok_or_else(|| missing_collection(&map, &admin.member.config.collections, name))?;
     Ok(summary(admin, &map, name, &collection.record, request.op.as_deref()))
 }
 

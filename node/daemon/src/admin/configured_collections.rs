@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
@@ -13,6 +14,14 @@ use crate::peers::messages::NodeRequest;
 
 /// How long to wait before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the refusal for a collection that the records lack. Clients retry while a configured one is being created.
+pub(super) fn missing_collection(map: &ClusterMap, configured: &[CollectionSpec], name: &str) -> Refusal {
+    match map.lacking(configured).any(|spec| spec.name == name) {
+        true => Refusal::new(Code::Unavailable, format!("collection {name:?} has not been created yet")),
+        false => Refusal::new(Code::NoCollection, format!("no collection {name:?}")),
+    }
+}
 
 /// Describes the differences between the configuration and the existing collections.
 fn differences(map: &ClusterMap, configured: &[CollectionDefinition]) -> Vec<String> {

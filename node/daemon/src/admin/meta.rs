@@ -13,6 +13,7 @@ use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
 use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 
+use super::configured_collections::missing_collection;
 use crate::clients::endpoint::refuse;
 use crate::clients::request;
 use crate::json::json_sample;
@@ -107,10 +108,7 @@ fn answer(member: &Member, volume: &VolumeGuard, prefix: &str, query: Query) {
         known.and_then(|(name, collection)| sample(member, &node, &map, prefix, name, &collection.record));
     match found {
         Some(sample) => query.respond(Ok(sample)),
-        None => {
-            let message = format!("no collection {asked:?}");
-            refuse(query, Refusal::new(Code::NoCollection, message));
-        }
+        None => refuse(query, missing_collection(&map, &member.config.collections, &asked)),
     }
 }
 

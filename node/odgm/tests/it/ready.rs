@@ -1,7 +1,7 @@
 //! `/readyz` on nodes that should and should not be considered ready.
 
 use odgm_harness::load::fill;
-use odgm_harness::{Cluster, Setup, until};
+use odgm_harness::{Cluster, Setup, odgm, stderr, until};
 
 /// Waits until the node reports that it is not ready, with the given reason.
 fn refuses(cluster: &Cluster, node: usize, words: &str) {
@@ -32,6 +32,26 @@ fn a_node_with_a_different_secret_is_not_ready_and_the_others_stay_ready() {
     cluster[2].kill();
     cluster[2].set(&right);
     cluster[2].restart();
+}
+
+#[test]
+fn a_configured_collection_is_unavailable_until_it_has_been_created() {
+    let settings = vec!["limits.replicas_per_node=2".to_owned()];
+    let mut cluster = Cluster::start(&Setup { nodes: 1, partitions: 2, settings, ..Setup::default() });
+    cluster[0].kill();
+    // The limit delays the creation until the first collection is deleted.
+    cluster[0].set("collections=[{name: later, partitions: 1}]");
+    cluster[0].launch();
+    refuses(&cluster, 0, "collection later has not been created yet");
+    assert!(cluster[0].refused(&["meta", "unknown"]).contains("NO_COLLECTION"));
+    for command in [&["meta", "later"][..], &["collection", "describe", "later"]] {
+        let arguments = [&["--connect", cluster[0].endpoint(), "--timeout", "1s"], command].concat();
+        until("the cause is named", || stderr(&odgm(&arguments)).contains("has not been created yet"));
+    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster[0].done(&["put", "later/alice", "hello"]));
+        cluster[0].done(&["collection", "delete", "default"]);
+    });
 }
 
 #[test]
