@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime as _};
 use odgm_storage::composite::is_damage;
@@ -54,6 +55,7 @@ use crate::membership::{bootstrap, names};
 use crate::membership::{removal, survey};
 use crate::peers::connections;
 use crate::process::tasks::Tasks;
+use crate::process::telemetry;
 use crate::repartition;
 use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, reconfigure, restore};
@@ -337,7 +339,7 @@ impl Node {
             if tokio::time::timeout(closing, sessions).await.is_err() {
                 tracing::info!("timed out closing the sessions; they will close when the process exits");
             }
-            let _ = tokio::task::spawn_blocking(crate::process::telemetry::flush_log).await;
+            let _ = tokio::task::spawn_blocking(telemetry::flush_log).await;
         })
     }
 }
@@ -364,6 +366,13 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
     tasks.spawn(sampling::watch(host.clone(), context.activity.clone()));
     tasks.spawn(queries::serve(context.clone()));
+    let node = member.clone();
+    let has_collection = move |name: &str| {
+        CollectionName::parse(name).is_ok_and(|name| node.records().collections.contains_key(&name))
+    };
+    tasks.spawn(
+        member.stop.clone().run_until_cancelled_owned(telemetry::keep_series(Arc::new(has_collection))),
+    );
 }
 
 /// The second half of startup: from cluster membership to running shards.

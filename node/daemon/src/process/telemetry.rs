@@ -2,18 +2,21 @@
 
 mod catalog;
 mod queue;
+mod recorder;
 
 use std::io::IsTerminal;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 pub use self::catalog::{CATALOG, METRICS};
 use self::queue::LogQueue;
+use self::recorder::Registries;
+pub(crate) use self::recorder::keep_series;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
 /// warnings concern expected conditions that the libraries handle, such as a lost vote.
@@ -21,9 +24,6 @@ const NODE_FILTER: &str =
     "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info";
 /// Commands log nothing: they print their results and errors.
 const COMMAND_FILTER: &str = "off";
-/// Upper bounds of the latency histogram buckets, in seconds.
-const BUCKETS: &[f64] =
-    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -82,12 +82,12 @@ pub fn log_to_stderr(program: Program, format: LogFormat) {
 /// The metrics of this process, rendered on demand.
 #[derive(Clone)]
 pub struct Metrics {
-    handle: Option<PrometheusHandle>,
+    registries: Option<Arc<Registries>>,
 }
 
 impl std::fmt::Debug for Metrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Metrics").field("installed", &self.handle.is_some()).finish()
+        f.debug_struct("Metrics").field("installed", &self.registries.is_some()).finish()
     }
 }
 
@@ -95,28 +95,28 @@ impl Metrics {
     /// Starts collecting the metrics of this process. If the embedding program has already installed a
     /// recorder, that recorder is kept and this instance renders nothing.
     pub fn install() -> Self {
-        let builder = match PrometheusBuilder::new().set_buckets(BUCKETS) {
-            Ok(builder) => builder,
-            Err(_) => PrometheusBuilder::new(),
-        };
-        let handle = builder.install_recorder().ok().inspect(|_| describe());
+        let registries = Arc::new(Registries::new());
+        let registries = metrics::set_global_recorder(registries.clone()).is_ok().then_some(registries);
+        if registries.is_some() {
+            describe();
+        }
         // Alerts on the increase of a counter need its initial value.
         metrics::counter!(odgm_shard_server::containment::PANICS).increment(0);
         metrics::counter!(odgm_shard_server::shard::metrics::SLOW_REQUESTS).increment(0);
-        Metrics { handle }
+        Metrics { registries }
     }
 
     /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
-        self.handle.as_ref().map(render).unwrap_or_default()
+        self.registries.as_ref().map(|registries| correct_types(&registries.render())).unwrap_or_default()
     }
 
-    /// Prevents unscraped histograms from growing. Runs until stopped.
+    /// Prevents unscraped histograms from growing, and drops the series of deleted collections. Runs until stopped.
     pub async fn upkeep(self, stop: CancellationToken) {
-        let Some(handle) = self.handle else { return };
+        let Some(registries) = self.registries else { return };
         let mut ticks = tokio::time::interval(Duration::from_secs(5));
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-            handle.run_upkeep();
+            registries.run_upkeep();
         }
     }
 }
@@ -128,12 +128,12 @@ pub(crate) fn render_once(set: impl FnOnce()) -> String {
         describe();
         set();
     });
-    render(&recorder.handle())
+    correct_types(&recorder.handle().render())
 }
 
 /// The library's counters are integers, so those of seconds are kept in gauges.
-fn render(handle: &PrometheusHandle) -> String {
-    handle.render().replace("_seconds_total gauge\n", "_seconds_total counter\n")
+fn correct_types(rendered: &str) -> String {
+    rendered.replace("_seconds_total gauge\n", "_seconds_total counter\n")
 }
 
 /// The exporter finds a help text by the name alone, whatever the type of the metric.

@@ -1,4 +1,4 @@
-//! A deleted collection leaves nothing on disk.
+//! A deleted collection leaves nothing on disk or in the metrics.
 
 use odgm_harness::{Node, until};
 
@@ -55,4 +55,29 @@ fn a_configured_collection_that_was_deleted_stays_deleted_until_it_is_created_ag
     node.done(&["collection", "create", "default"]);
     assert!(node.refused(&["get", "default/alice"]).contains("NOT_FOUND"));
     assert!(node.is_ready());
+}
+
+#[test]
+fn the_metrics_of_a_deleted_collection_disappear_and_those_of_its_successor_start_at_zero() {
+    let node = Node::start();
+    let has_one_put = |name: &str| {
+        let series = format!(r#"odgm_requests_total{{collection="{name}",plane="cmd",code="OK"}} 1"#);
+        node.fetch("/metrics").lines().any(|line| line == series)
+    };
+    let create = || {
+        node.done(&["collection", "create", "run", "--partitions", "1"]);
+        node.done(&["put", "run/alice", "hello"]);
+        until("both puts are counted", || has_one_put("run") && has_one_put("default"));
+    };
+    node.done(&["put", "default/alice", "hello"]);
+    create();
+    for header in ["# HELP odgm_requests_total ", "# TYPE odgm_command_seconds histogram"] {
+        assert_eq!(node.fetch("/metrics").matches(header).count(), 1, "{header}");
+    }
+    node.done(&["collection", "delete", "run"]);
+    until("its series are gone", || {
+        let metrics = node.fetch("/metrics");
+        metrics.contains(r#"collection="default""#) && !metrics.contains(r#"collection="run""#)
+    });
+    create();
 }
