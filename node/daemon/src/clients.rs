@@ -6,5 +6,6 @@ pub(crate) mod endpoint;
 pub(crate) mod local_session;
 pub(crate) mod port;
 pub(crate) mod reach;
+pub(crate) mod reload_schedule;
 pub(crate) mod request;
 pub(crate) mod yaml_limits;

@@ -241,6 +241,11 @@ impl Node {
         self.port.follow(load, &self.context.access).await;
     }
 
+    /// Makes [`Node::follow_access`] and the HTTP server read their files now instead of within seconds.
+    pub fn request_reload(&self) {
+        self.context.access.reloads.send_replace(());
+    }
+
     /// Returns an owned handle to the node's state, for the HTTP server.
     pub fn probe(&self) -> Probe {
         Probe { context: self.context.clone() }

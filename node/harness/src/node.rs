@@ -190,6 +190,11 @@ impl Node {
         self.signal(Signal::TERM);
     }
 
+    /// Sends SIGHUP, which makes the node read its users and certificates now.
+    pub fn signal_reload(&self) {
+        self.signal(Signal::HUP);
+    }
+
     /// Sends SIGKILL without waiting. The process may already have exited.
     pub(crate) fn signal_kill(&mut self) {
         if let Some(child) = &mut self.child {

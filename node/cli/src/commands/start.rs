@@ -12,6 +12,7 @@ use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
 
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use self::stop_requests::StopRequests;
@@ -24,6 +25,9 @@ use crate::output::{self, Failure, Format};
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     use_small_pages();
     let mut terminate = StopRequests::new(&start)?;
+    // A temporary node stops with its terminal.
+    let hangups = (!start.temporary).then(|| signal(SignalKind::hangup())).transpose();
+    let hangups = hangups.map_err(|error| Failure::Refused(format!("signals: {error}")))?;
 
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
@@ -53,7 +57,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
             let console = format!("{scheme}://{}", reachable(server.address()));
             tracing::info!(http = %server.address(), "started; the console is at {console}/");
             let greeting = temporary.as_ref().map(|_| temporary::greeting(&first, &console, format));
-            let code = serve(&node, (start.layers, first), greeting, &mut terminate).await;
+            let code = serve(&node, (start.layers, first), greeting, &mut terminate, hangups).await;
             server.stop().await;
             code
         }
@@ -164,6 +168,7 @@ async fn serve(
     (layers, first): (Layers, Configuration),
     greeting: Option<String>,
     terminate: &mut StopRequests,
+    hangups: Option<Signal>,
 ) -> u8 {
     let ready = async {
         if node.ready().await.is_ok() {
@@ -181,8 +186,15 @@ async fn serve(
             Configuration::reload_access(file.as_deref(), &configuration::environment(), &layers.settings)
         }
     }));
+    let reloads = async {
+        let Some(mut hangups) = hangups else { return };
+        while hangups.recv().await.is_some() {
+            tracing::info!("received SIGHUP; reloading the access section, passwords and certificates");
+            node.request_reload();
+        }
+    };
     let running = async {
-        tokio::join!(ready, access);
+        tokio::join!(ready, access, reloads);
         std::future::pending::<()>().await;
     };
     tokio::select! {

@@ -6,12 +6,15 @@ use std::time::SystemTime;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::relay::FailureCounts;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub(crate) struct AccessStatus {
     client_port: Mutex<AccessReport>,
     /// The problems with the certificate of the HTTP port.
     http_port: Mutex<Vec<String>>,
+    /// Requests to read the files now.
+    pub(crate) reloads: watch::Sender<()>,
 }
 
 #[derive(Debug, Clone, Default)]

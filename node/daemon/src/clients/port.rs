@@ -17,7 +17,6 @@ use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::relay::{Gateway, Remote, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::timer::BoxFuture;
-use odgm_transport::uptime;
 use odgm_transport::zenoh::ZenohSession;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
@@ -27,11 +26,10 @@ use self::endpoints::Endpoints;
 use crate::clients::access::{Access, CapturedKeys, Guard};
 use crate::clients::access_status::{AccessReport, AccessStatus};
 use crate::clients::endpoint::ClientEndpoint;
+use crate::clients::reload_schedule::ReloadSchedule;
 use crate::config::{Configuration, ReloadedAccess};
 use crate::process::open_files;
 
-/// How often the configuration and the files are read.
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Routers that connect within this time share one repetition of the queryables.
 const ROUTER_DELAY: Duration = Duration::from_millis(250);
 /// Delay between attempts to open the next session.
@@ -176,11 +174,12 @@ impl ClientPort {
     pub(crate) fn follow<'a>(&'a self, load: LoadAccess, status: &'a AccessStatus) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let (mut previous, mut problems) = (None, Vec::new());
+            let mut schedule = ReloadSchedule::new(&status.reloads);
             loop {
                 let installed = self.installed.lock().await.0.clone();
                 let unopened = self.opener.apply(&mut *self.endpoints.lock().await, &installed).await;
                 status.publish(self.report(&installed, [problems.clone(), unopened].concat()));
-                uptime::pause(POLL_INTERVAL).await;
+                schedule.tick().await;
                 let (load, config) = (load.clone(), self.opener.config.clone());
                 let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
                 if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {

@@ -4,7 +4,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
-use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
@@ -18,9 +17,8 @@ use tokio_rustls::server::TlsStream;
 
 use super::logins::FAILURES;
 use crate::clients::access_status::AccessStatus;
+use crate::clients::reload_schedule::ReloadSchedule;
 use crate::config::{HttpSection, certificate_time};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The certificate and key of the HTTP port.
 #[derive(Debug, Clone)]
@@ -74,13 +72,14 @@ impl Tls {
     /// consecutive polls see it, because a file may be read while it is being written.
     pub(super) async fn follow(&self, status: &AccessStatus) {
         let (mut previous, mut problems) = (None, Vec::new());
+        let mut schedule = ReloadSchedule::new(&status.reloads);
         loop {
             let (installed, files) = (self.installed.read().unpoisoned().0.clone(), self.files.clone());
             status.publish_http(
                 problems.iter().cloned().chain(self.validity_problem()).collect(),
                 installed.expires(),
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            schedule.tick().await;
             let seen =
                 tokio::task::spawn_blocking(move || installed.reload(&files, certificate_time())).await.ok();
             if let Some((certificate, unusable)) = seen.clone().filter(|_| seen == previous) {

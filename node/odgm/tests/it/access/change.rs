@@ -55,11 +55,14 @@ fn users_roles_and_passwords_change_without_a_restart() {
     assert_eq!(run(first, &["get", "default/a"]).0, Some(1));
 
     write(dir, "odgm.yaml", "access: {users: ");
+    node.signal_reload();
+    until("the signal is logged", || node.log().contains("received SIGHUP"));
     until("the mistake is logged", || node.log().contains("is not fully in effect"));
     assert_eq!(run(bob, &["get", "default/a", "--raw"]).0, Some(0));
 
     let users = USERS.replace("bob: {password: password of bob", "carol: {password: password of carol");
     write(dir, "odgm.yaml", &users.replace("reader", "admin"));
+    node.signal_reload();
     until("the new user may write", || run(carol, &["put", "default/a", "changed"]).0 == Some(0));
     assert_eq!(run(bob, &["get", "default/a"]).0, Some(1));
     assert_eq!(run(second, &["get", "default/a", "--raw"]), (Some(0), "changed".to_owned()));
@@ -88,6 +91,7 @@ fn a_revocation_takes_effect_despite_configuration_errors_which_are_reported() {
             run(bob, &["access", "whoami"]).0 == Some(0) && problems(&node) == "[]"
         });
         write(dir, "odgm.yaml", &changed);
+        node.signal_reload();
         let checked = odgm(&["config", "check", "--config", config.to_str().unwrap()]);
         assert!(checked.status.code() == Some(1) && stderr(&checked).contains(mistake), "{checked:?}");
         until("the mistake is reported", || problems(&node).contains(mistake));
@@ -95,6 +99,7 @@ fn a_revocation_takes_effect_despite_configuration_errors_which_are_reported() {
         assert!(!node.fetch("/metrics").contains("odgm_access_problems 0"));
         until("the status names it", || run(alice, &["cluster", "status"]).1.contains(mistake));
         write(dir, "odgm.yaml", &users);
+        node.signal_reload();
     }
 }
 
@@ -116,6 +121,7 @@ fn only_a_certificate_that_clients_accept_is_installed() {
     let node = Node::start_with(Some(&dir.join("odgm.yaml")), &[&format!("zenoh.listen={endpoint}")]);
     let is_reached = || run(&endpoint, dir, ("alice", "first password"), &["access", "whoami"]).0 == Some(0);
     let is_refused = |reason: &str| {
+        node.signal_reload();
         until(reason, || problems(&node).contains(reason));
         until("the installed certificate is presented", is_reached);
     };
@@ -171,6 +177,7 @@ async fn all_listeners_survive_a_reload_while_clients_are_connected() {
         connected.push(super::open(endpoint, "alice", &settings).await);
     }
     write(dir, "alice", "second password");
+    node.signal_reload();
     for endpoint in &endpoints {
         until(endpoint, || {
             run(endpoint, dir, ("alice", "second password"), &["access", "whoami"]).0 == Some(0)
