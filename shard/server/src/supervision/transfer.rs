@@ -111,11 +111,16 @@ async fn hand_over<R: Runtime>(
         drop(departure);
         return raft.transfer_leader_to_any(&[successor.replica]).await;
     }
-    let leader = match is_confirmed && raft.status().borrow().term == term {
-        true => raft.transfer_leader_to_any(&[successor.replica]).await,
-        false => {
-            Err(Error::Unavailable("leadership transfer failed: the target stopped responding".to_owned()))
-        }
+    let is_same_term = || raft.status().borrow().term == term;
+    let silent =
+        || Error::Unavailable("leadership transfer failed: the target stopped responding".to_owned());
+    let leader = match is_confirmed && is_same_term() {
+        // The error for a target that does not qualify says that nothing has changed, but this replica resigns.
+        true => raft.transfer_leader_to_any(&[successor.replica]).await.map_err(|error| match error {
+            Error::Unavailable(_) if is_same_term() => silent(),
+            error => error,
+        }),
+        false => Err(silent()),
     };
     match leader {
         Ok(_) => departure.finish().await,

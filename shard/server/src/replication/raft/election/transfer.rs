@@ -58,9 +58,15 @@ impl<R: Runtime> RaftShard<R> {
         let has_next_leader = move |metrics: &RaftMetrics<Types<R>>| {
             metrics.current_term > vote.leader_id.term && metrics.current_leader.is_some()
         };
-        wait_until(&self.raft, self.options.deadline, has_next_leader).await?;
+        let elected = wait_until(&self.raft, self.options.deadline, has_next_leader).await;
         let leader = self.raft.metrics().borrow_watched().current_leader.map(ReplicaId);
-        leader.filter(|leader| candidates.contains(leader)).ok_or_else(|| {
+        let target = leader.filter(|leader| candidates.contains(leader));
+        if target.is_none() {
+            let (group, term) = (self.group(), vote.leader_id.term);
+            tracing::warn!(%group, term, "leadership transfer failed: the target was not elected");
+        }
+        elected?;
+        target.ok_or_else(|| {
             Error::Unavailable("leadership transfer failed: the target was not elected".to_owned())
         })
     }
@@ -74,6 +80,7 @@ impl<R: Runtime> RaftShard<R> {
     /// Ends `term` in favor of `successor`, whether or not it responds, if this replica still leads in that term.
     pub(crate) async fn resign(&self, term: u64, successor: ReplicaId) {
         if self.raft.metrics().borrow_watched().current_term == term {
+            tracing::warn!(group = %self.group(), term, "leadership transfer failed; starting an election");
             hand_over::<R>(self.raft.clone(), term, successor, self.options.election_max).await;
         }
     }
@@ -138,10 +145,8 @@ impl<R: Runtime> RaftShard<R> {
 
 /// Notifies the voters that `to` is to become leader, and waits up to `deadline` for the end of `term`.
 async fn hand_over<R: Runtime>(raft: Raft<R>, term: u64, to: ReplicaId, deadline: Duration) {
-    if raft.trigger().transfer_leader(to.0).await.is_ok()
-        && let Err(Error::Timeout(_)) =
-            wait_until(&raft, deadline, |metrics| metrics.current_term > term).await
-    {
-        tracing::warn!(term, %to, "leadership transfer timed out; starting an election");
+    if raft.trigger().transfer_leader(to.0).await.is_ok() {
+        // At the deadline, openraft campaigns by itself.
+        let _ = wait_until(&raft, deadline, |metrics| metrics.current_term > term).await;
     }
 }
