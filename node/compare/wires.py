@@ -1,6 +1,6 @@
 """TCP connections through this process, so that they can be cut.
 
-A cut closes what is open and refuses what is new, as node/odgm/tests/it/wires.rs does.
+A cut closes what is open and refuses what is new, as node/harness/src/wires.rs does.
 """
 import contextlib, socket, threading
 

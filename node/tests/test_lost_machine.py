@@ -25,9 +25,9 @@ def machine() -> Iterator[list[str]]:
 
 def spread(nodes: list[Node], machine: list[str], protocol: str) -> None:
     """Moves the first node to the other machine. Each node dials the earlier ones, as the chart's pods do."""
-    nodes[0].machine = machine
+    nodes[0].launcher = machine
     for number, node in enumerate(nodes):
-        host = OTHER_HOST if node.machine else THIS_HOST
+        host = OTHER_HOST if node.launcher else THIS_HOST
         node.endpoint = f"{protocol}/{host}:{node.port}"
         node.peer = node.peer.replace("127.0.0.1", host)
         node.url = node.url.replace("127.0.0.1", host)

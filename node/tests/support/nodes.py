@@ -76,8 +76,8 @@ class Node:
     def __init__(self, directory: Path, name: str = "odgm-0") -> None:
         self.name, self.directory = name, directory / name
         self.program = PROGRAM
-        self.machine: list[str] = []
-        """The command that runs the node on another machine."""
+        self.launcher: list[str] = []
+        """A command that executes the node, for example on another machine."""
         self.environment: dict[str, str] = {}
         self.port, self._http = free_port(), free_port()
         self.endpoint, self.peer = (
@@ -96,7 +96,7 @@ class Node:
         self.directory.mkdir(exist_ok=True)
         (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
         with open(self.directory / "log", "wb") as log:
-            command = [*self.machine, str(self.program), "start", "--config", "odgm.yaml"]
+            command = [*self.launcher, str(self.program), "start", "--config", "odgm.yaml"]
             self._process = subprocess.Popen(
                 command, cwd=self.directory, stdout=log, stderr=log, env=os.environ | self.environment
             )

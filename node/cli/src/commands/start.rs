@@ -1,5 +1,6 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+mod hangups;
 mod stop_requests;
 mod temporary;
 
@@ -12,9 +13,9 @@ use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use self::hangups::Hangups;
 use self::stop_requests::StopRequests;
 use self::temporary::Temporary;
 use super::arguments::{Layers, Start};
@@ -25,9 +26,7 @@ use crate::output::{self, Failure, Format};
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     use_small_pages();
     let mut terminate = StopRequests::new(&start)?;
-    // A temporary node stops with its terminal.
-    let hangups = (!start.temporary).then(|| signal(SignalKind::hangup())).transpose();
-    let hangups = hangups.map_err(|error| Failure::Refused(format!("signals: {error}")))?;
+    let hangups = Hangups::new(&start)?;
 
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
@@ -168,7 +167,7 @@ async fn serve(
     (layers, first): (Layers, Configuration),
     greeting: Option<String>,
     terminate: &mut StopRequests,
-    hangups: Option<Signal>,
+    hangups: Hangups,
 ) -> u8 {
     let ready = async {
         if node.ready().await.is_ok() {
@@ -186,19 +185,13 @@ async fn serve(
             Configuration::reload_access(file.as_deref(), &configuration::environment(), &layers.settings)
         }
     }));
-    let reloads = async {
-        let Some(mut hangups) = hangups else { return };
-        while hangups.recv().await.is_some() {
-            tracing::info!("received SIGHUP; reloading the access section, passwords and certificates");
-            node.request_reload();
-        }
-    };
     let running = async {
-        tokio::join!(ready, access, reloads);
+        tokio::join!(ready, access);
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = terminate.next() => output::DONE,
+        () = hangups.follow(node) => output::DONE,
         failure = node.failed() => {
             let code = if matches!(failure, node::Failure::Storage(_)) { output::STORAGE } else { output::REFUSED };
             Failure::Refused(failure.to_string()).report(Format::Text);
