@@ -48,7 +48,8 @@ pub struct Failover {
 pub struct Check {
     began: Duration,
     served: Vec<usize>,
-    /// Four round trips after the first probe was served.
+    /// The earliest time that is four round trips after a served probe. The first probe alone is a poor measure,
+    /// because it competes with the opening of the spare connections.
     grace_from: Option<Duration>,
 }
 
@@ -74,7 +75,8 @@ impl Check {
     /// Records that a probe got a sample, or a refusal that [`is_served`].
     pub fn served(&mut self, endpoint: usize, sent: Duration, now: Duration) {
         self.served.push(endpoint);
-        self.grace_from.get_or_insert_with(|| now + now.saturating_sub(sent) * 4);
+        let from = now + now.saturating_sub(sent) * 4;
+        self.grace_from = Some(self.grace_from.map_or(from, |earlier| earlier.min(from)));
     }
 }
 

@@ -25,7 +25,8 @@ struct Check {
     Instant grace_from{};
 
     void served(std::size_t endpoint, Instant sent, Instant time) {
-        if (served_by.empty()) grace_from = time + (time - sent) * 4;
+        const Instant from = time + (time - sent) * 4;
+        if (served_by.empty() || from < grace_from) grace_from = from;
         served_by.insert(endpoint);
     }
 };

@@ -34,8 +34,7 @@ class Check:
     grace_from: float = math.inf
 
     def served(self, endpoint: int, sent: float, now: float) -> None:
-        if not self.served_by:
-            self.grace_from = now + (now - sent) * 4
+        self.grace_from = min(self.grace_from, now + (now - sent) * 4)
         self.served_by.add(endpoint)
 
 
