@@ -169,9 +169,8 @@ async fn a_command_that_reaches_a_replica_as_it_steps_down_is_not_applied() {
     let grid = Grid::serving(1).await;
     let state = grid.replicas[0].state.clone();
     state.set_mood(Mood::Hangs);
-    let client = grid.client.clone();
+    let replies = grid.client.get("odgm/@cmd/users/0/n?op=increment").await.unwrap();
     let command = tokio::spawn(async move {
-        let replies = client.get("odgm/@cmd/users/0/n?op=increment").await.unwrap();
         let error = replies.recv_async().await.unwrap().into_result().unwrap_err();
         serde_json::from_slice::<Value>(&error.payload().to_bytes()).unwrap()
     });
