@@ -22,6 +22,8 @@ const SMALL_BYTES: u64 = 256 << 10;
 const IDLE: Duration = Duration::from_secs(30);
 /// Bytes written to a buffer at which it is flushed, to keep the replay of its journal short.
 const REPLAY_BYTES: u64 = 32 << 20;
+/// The same for all buffers together, which a node replays before it is ready.
+const NODE_REPLAY_BYTES: u64 = 128 << 20;
 
 /// Number of unmerged runs of tables at which a buffer waits for the merges, and so eventually stalls its writer.
 const BACKLOG_RUNS: usize = 24;
@@ -203,15 +205,21 @@ impl WriteBuffers {
                 generation.flush_soon();
                 leaving += bytes;
             } else if bytes > 0 {
-                candidates.push((bytes, generation));
+                candidates.push((bytes, written, generation));
             }
         }
         self.pending.store(pending, Ordering::Relaxed);
         self.merge.store(merge, Ordering::Relaxed);
         self.space.set_queued_flushes(flushing);
         let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
-        candidates.sort_unstable_by_key(|&(bytes, _)| std::cmp::Reverse(bytes));
-        for (bytes, generation) in candidates {
+        candidates.sort_unstable_by_key(|&(_, written, _)| written);
+        let kept = within_replay(candidates.iter().map(|&(_, written, _)| written));
+        for (bytes, _, generation) in candidates.drain(kept..) {
+            generation.flush_soon();
+            leaving += bytes;
+        }
+        candidates.sort_unstable_by_key(|&(bytes, ..)| std::cmp::Reverse(bytes));
+        for (bytes, _, generation) in candidates {
             if pending - leaving <= budget || bytes < small {
                 break;
             }
@@ -223,6 +231,11 @@ impl WriteBuffers {
         drop(known);
         after
     }
+}
+
+/// Returns how many of the first journals fit into [`NODE_REPLAY_BYTES`].
+fn within_replay(journals: impl Iterator<Item = u64>) -> usize {
+    journals.scan(NODE_REPLAY_BYTES, |left, bytes| left.checked_sub(bytes).map(|rest| *left = rest)).count()
 }
 
 impl Seen {
@@ -243,5 +256,16 @@ impl Seen {
             generation.release_tables();
             self.release_at = Some(now + RELEASE_PAUSE);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_replay_of_a_node_does_not_grow_with_its_replicas() {
+        let kept = |replicas| within_replay(std::iter::repeat_n(REPLAY_BYTES / 2, replicas));
+        assert_eq!([0, 3, 8, 9, 500].map(kept), [0, 3, 8, 8, 8]);
     }
 }
