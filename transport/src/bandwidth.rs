@@ -9,8 +9,12 @@ use std::time::Duration;
 /// may close the connection.
 pub const CLIENT_BITS_PER_SECOND: u64 = 1_000_000;
 
+/// The bandwidth at which a receiver is waited for, so that it gets every one of many large samples. It is half of
+/// 100 Mbit/s, to leave headroom for a busy machine.
+pub(crate) const USUAL_BITS_PER_SECOND: u64 = 50_000_000;
+
 /// An 8 MiB value plus overhead.
-const LARGEST_MESSAGE: usize = (8 << 20) + (64 << 10);
+pub(crate) const LARGEST_MESSAGE: usize = (8 << 20) + (64 << 10);
 
 /// How long a message may wait for space in its link's queue, and thus how long a client may stop reading.
 pub(crate) const WAIT_BEFORE_CLOSE: Duration = time_for(LARGEST_MESSAGE, CLIENT_BITS_PER_SECOND);

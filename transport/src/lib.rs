@@ -19,6 +19,7 @@ pub mod held_port;
 pub mod link;
 pub mod login;
 pub mod node_identity;
+mod observer;
 pub mod options;
 pub mod proof;
 pub mod redact;

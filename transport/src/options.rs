@@ -16,7 +16,7 @@ use crate::endpoint::LOCAL_PROTOCOL;
 use crate::node_identity::NodeIdentity;
 use crate::redact::strip_source_locations;
 use crate::settings::ZenohSettings;
-use crate::{Error, Result, endpoint, features, redact, spelling};
+use crate::{Error, Result, endpoint, features, observer, redact, spelling};
 
 /// The role of a session in the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -154,6 +154,13 @@ impl SessionOptions {
         self
     }
 
+    /// Marks a client that only reads the status, which a node admits even while it turns its clients away.
+    #[must_use]
+    pub fn observing(mut self) -> Self {
+        self.set(observer::SETTING, json!(true));
+        self
+    }
+
     /// Returns the endpoints of `connect` that do not refer to `listen`.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
         self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to))
@@ -230,7 +237,8 @@ impl SessionOptions {
         // Without the relay, gossip must not make zenoh dial a Unix socket.
         let is_relayed = !self.identities.is_empty()
             || listen.iter().chain(&connect).any(|endpoint| endpoint.starts_with(LOCAL_PROTOCOL));
-        for (key, value) in self.defaults(listen, connect) {
+        let id = settings.get(observer::SETTING).map(|_| ("id", json!(observer::new_id())));
+        for (key, value) in self.defaults(listen, connect).into_iter().chain(id) {
             config.insert_json5(key, &value.to_string()).map_err(|error| refused(key, &value, &error))?;
         }
         for (key, value) in settings.tree() {

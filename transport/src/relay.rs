@@ -5,12 +5,13 @@
 //! QUIC listener completes one handshake at a time (issue 2719), and with one QUIC stream for each priority a message can
 //! overtake the declaration of its key. The relay also sees the address and the login of a client, and keeps its ports
 //! while the session behind them is replaced. zenoh requires a login from all clients or from none, so the relay logs in
-//! for those that are [admitted](Admission) without one.
+//! for those that are [admitted](Admission) without one. At the client port, it also [protects](Gateway::protecting) the
+//! session from slow clients and from faults in the routing of declarations.
 //!
 //! ```text
 //! client ── tls/, quic/, tcp/ ──> Gateway ── Unix socket ──> zenoh
 //! router <─ tls/, quic/, tcp/ ─── Gateway ── Unix socket ──> zenoh
-//! zenoh  ── Unix socket ──> Tunnel ── tls/, quic/ ──> node
+//! zenoh  ── Unix socket ──> Tunnel ── tls/, quic/, tcp/ ──> node, router
 //! ```
 
 mod account;
@@ -19,7 +20,6 @@ mod certificate;
 mod connect;
 mod copy;
 mod datagrams;
-mod early_tokens;
 mod failures;
 mod gateway;
 mod handshake;
@@ -27,6 +27,7 @@ mod local;
 mod node_trust;
 mod origins;
 mod pending;
+pub(crate) mod protection;
 mod refusal;
 mod route;
 mod settings;
@@ -46,6 +47,7 @@ pub use self::failures::{FailureCounts, Failures};
 pub use self::gateway::{EndpointGuard, Gateway, Remote};
 pub(crate) use self::local::{LocalSocket, SocketDirectory};
 pub(crate) use self::origins::Origins;
+pub use self::protection::ProtectionStats;
 pub(crate) use self::route::{Route, single_stream};
 pub(crate) use self::tunnel::Tunnels;
 use crate::{Error, Result};
@@ -55,7 +57,7 @@ const MAX_THREADS: usize = 4;
 
 /// Returns the runtime shared by all relays of this process. It runs nothing else, so a blocked handler
 /// cannot delay heartbeats.
-fn runtime() -> Result<&'static Runtime> {
+pub(crate) fn runtime() -> Result<&'static Runtime> {
     static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
     let start = || {
         let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));

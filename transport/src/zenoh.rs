@@ -5,6 +5,7 @@
 //! above 16 KiB share zenoh's buffers; smaller ones are copied, so that a long-lived small value does not pin
 //! a whole receive buffer.
 
+mod announcer;
 mod clients;
 mod connected;
 mod convert;
@@ -17,13 +18,13 @@ mod workarounds;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::{Notify, oneshot};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::unbounded_channel;
 use zenoh::Wait;
 use zenoh::config::WhatAmI;
-use zenoh::internal::runtime::Runtime;
+use zenoh::internal::runtime::{Runtime, ZRuntime};
 use zenoh::qos::CongestionControl;
 use zenoh::query::{ConsolidationMode, QueryTarget, ReplyKeyExpr, Selector};
 use zenoh::sample::Locality;
@@ -35,16 +36,18 @@ use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
+use self::workarounds::dialing::{Dialer, is_dialed_by_zenoh};
 use self::workarounds::follower::{Follower, is_same, replacement, sibling};
 pub use self::workarounds::key_expr::{canonize, intersects};
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
+use self::workarounds::presence;
 pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
 pub(crate) use self::workarounds::time_range::parse as parse_time_range;
-use self::workarounds::{dialing, presence};
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
+use crate::relay::protection::Protection;
 use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Origins, Tunnels};
 use crate::session::{
     Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
@@ -80,15 +83,14 @@ pub struct ZenohSession {
     large: LargeSamples,
     links: Arc<TransportGuard>,
     has_login: bool,
-    tunnels: Tunnels,
+    tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
     origins: Arc<Origins>,
     /// The gateway, if it closes with this session.
     gateway: Option<Gateway>,
     _clients: Option<ClientWatch>,
-    dial_changes: UnboundedSender<(dialing::Change, oneshot::Sender<()>)>,
-    _dialing: AbortOnDropHandle<()>,
+    dialer: Arc<Dialer>,
     /// The sessions that close with this one; `None` once it is closed.
     companions: Mutex<Option<Vec<Arc<ZenohSession>>>>,
 }
@@ -103,17 +105,21 @@ impl ZenohSession {
     pub async fn open(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
         options.validate()?;
         let gateway = Gateway::bind(options).await?;
-        let session =
-            match (ZenohSession::start(options, name, gateway).await, options.without_certificate_user()) {
-                // A node that requires certificates, but has no access control, accepts no login.
-                (Err(refused @ Error::Rejected(_)), Some(anonymous)) if options.mode == Mode::Client => {
-                    ZenohSession::start(&anonymous, name, None).await.map_err(|_| refused)?
-                }
-                (started, _) => started?,
-            };
+        let protection = gateway.as_ref().and_then(Gateway::protection);
+        let session = match (
+            ZenohSession::start(options, name, gateway, protection).await,
+            options.without_certificate_user(),
+        ) {
+            // A node that requires certificates, but has no access control, accepts no login.
+            (Err(refused @ Error::Rejected(_)), Some(anonymous)) if options.mode == Mode::Client => {
+                ZenohSession::start(&anonymous, name, None, None).await.map_err(|_| refused)?
+            }
+            (started, _) => started?,
+        };
         if let Some(gateway) = &session.gateway {
             session.attach(gateway, Aliases::new());
         }
+        session.await_peers().await;
         Ok(session)
     }
 
@@ -123,7 +129,22 @@ impl ZenohSession {
     /// # Errors
     /// As [`ZenohSession::open`].
     pub async fn open_detached(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
-        ZenohSession::start(options, name, None).await
+        let session = ZenohSession::start(options, name, None, None).await?;
+        session.await_peers().await;
+        Ok(session)
+    }
+
+    /// Like [`ZenohSession::open_detached`], for a gateway that may be [protecting](Gateway::protecting). It does not
+    /// [wait for the peers](ZenohSession::await_peers).
+    ///
+    /// # Errors
+    /// As [`ZenohSession::open`].
+    pub async fn open_behind(
+        gateway: Option<&Gateway>,
+        options: &SessionOptions,
+        name: &str,
+    ) -> Result<Arc<ZenohSession>> {
+        ZenohSession::start(options, name, None, gateway.and_then(Gateway::protection)).await
     }
 
     /// Makes a gateway forward its new connections to this session.
@@ -136,13 +157,17 @@ impl ZenohSession {
         let Some(socket) = self.socket.clone() else { return };
         let lease_ms = *self.runtime.config().lock().transport().link().tx().lease();
         let own = u128::from_le_bytes(self.session.zid().to_le_bytes());
-        let [links, nodes] = [&self.links; 2].map(Arc::clone);
+        let [links, nodes, closing] = [&self.links; 3].map(Arc::clone);
         gateway.forward_to(Backend {
             socket,
             admission,
             origins: self.origins.clone(),
-            lease: std::time::Duration::from_millis(lease_ms),
+            lease: Duration::from_millis(lease_ms),
             is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
+            released: Box::new(move |id| {
+                let closing = closing.clone();
+                Box::pin(async move { closing.await_release(id).await })
+            }),
             is_node: Box::new(move |id| {
                 let id = u128::from_le_bytes(id.to_le_bytes());
                 [id, sibling(id)].into_iter().any(|id| is_same(id, own) || nodes.leader_has(id) == Some(true))
@@ -156,14 +181,16 @@ impl ZenohSession {
         options: &'a SessionOptions,
         name: &'a str,
         gateway: Option<Gateway>,
+        protection: Option<Arc<Protection>>,
     ) -> BoxFuture<'a, Result<Arc<ZenohSession>>> {
-        Box::pin(ZenohSession::assemble(options, name, gateway))
+        Box::pin(ZenohSession::assemble(options, name, gateway, protection))
     }
 
     async fn assemble(
         options: &SessionOptions,
         name: &str,
         gateway: Option<Gateway>,
+        protection: Option<Arc<Protection>>,
     ) -> Result<Arc<ZenohSession>> {
         let config = options.to_zenoh()?;
         let (tell, opened) = unbounded_channel();
@@ -178,13 +205,18 @@ impl ZenohSession {
             nodes: options.connect.iter().filter(|to| !options.listen.contains(to)).count(),
         });
         let Started { runtime, session, tunnels, socket } =
-            Box::pin(opening::start(options, links.clone())).await?;
-        let (dial_changes, changes) = unbounded_channel();
-        let dialing = tokio::spawn(dialing::follow(runtime.clone(), opened, changes, links.clone()));
+            Box::pin(opening::start(options, links.clone(), protection.clone())).await?;
+        let tunnels = Arc::new(tunnels);
+        let dialer = Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened);
+        for endpoint in options.others().filter(|endpoint| !is_dialed_by_zenoh(options, endpoint)) {
+            dialer.add(endpoint.clone()).await;
+        }
+        if let Some(protection) = protection {
+            dialer.spawn(announcer::repeat(runtime.clone(), links.clone(), protection)).detach();
+        }
         Ok(Arc::new(ZenohSession {
             name: name.to_owned(),
-            dial_changes,
-            _dialing: AbortOnDropHandle::new(dialing),
+            dialer,
             runtime,
             session,
             replies: Arc::default(),
@@ -278,25 +310,50 @@ impl ZenohSession {
     /// Connects to an additional endpoint as soon as it is listening, and reconnects whenever the connection
     /// is lost.
     pub async fn dial(&self, endpoint: String) {
-        self.change_dialing(&endpoint, dialing::Change::Add).await;
+        self.dialer.add(endpoint).await;
     }
 
     /// Makes no further connection to an endpoint that was passed to [`ZenohSession::dial`]. An open connection
     /// stays open.
     pub async fn stop_dialing(&self, endpoint: &str) {
-        self.change_dialing(endpoint, dialing::Change::Remove).await;
+        self.dialer.remove(endpoint).await;
     }
 
-    async fn change_dialing(&self, endpoint: &str, change: fn(String) -> dialing::Change) {
-        match self.tunnels.endpoint(endpoint) {
-            Ok(dialed) => {
-                let (done, applied) = oneshot::channel();
-                // Both fail only in client mode, in which a session has a single connection.
-                let _ = self.dial_changes.send((change(dialed), done));
-                let _ = applied.await;
-            }
-            Err(error) => tracing::warn!(endpoint, %error, "failed to dial a peer"),
+    /// Waits for the endpoints in `connect`, as zenoh does when a peer opens: for up to `scouting/delay`.
+    pub async fn await_peers(&self) {
+        let settings = self.tunnels.options().settings();
+        if settings.flag("open/return_conditions/connect_scouted") == Some(false) {
+            return;
         }
+        let delay = settings.get("scouting/delay").and_then(serde_json::Value::as_u64).unwrap_or(500);
+        let began = Instant::now();
+        while !self.dialer.is_complete() && began.elapsed() < Duration::from_millis(delay) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Blocks until each kind of thread that serves this session has run a task, and zenoh has routed a message.
+    pub fn ping(&self) {
+        let (alive, answered) = std::sync::mpsc::channel::<()>();
+        let own = [&*ZRuntime::Acceptor, &*ZRuntime::RX, &*ZRuntime::TX];
+        let relay = self.socket.as_ref().and_then(|_| crate::relay::runtime().ok());
+        for threads in own.into_iter().chain(relay.map(|relay| relay.handle())) {
+            let alive = alive.clone();
+            threads.spawn(async move { drop(alive) });
+        }
+        drop(alive);
+        // Only the time matters. No wildcard matches this key.
+        let _ = answered.recv();
+        if !self.session.is_closed() {
+            let _ = self.session.put("@odgm-ping", "").wait();
+        }
+    }
+
+    /// Returns how long zenoh waits for a connection that takes nothing, which can delay a [ping](ZenohSession::ping).
+    pub fn longest_wait(&self) -> Duration {
+        let config = self.runtime.config().lock();
+        let micros = config.transport().link().tx().queue().congestion_control().block().wait_before_close();
+        Duration::from_micros(micros.unsigned_abs())
     }
 
     /// Closes `other` when this session closes, or now if it is closed.
@@ -321,7 +378,7 @@ impl ZenohSession {
 
     /// Returns the endpoints that this session dials when a connection is lost. The other peers dial this session.
     pub fn redialed(&self) -> Vec<String> {
-        dialing::listed(&self.runtime)
+        self.dialer.endpoints()
     }
 
     /// Returns the reply statistics.
@@ -536,6 +593,7 @@ impl Session for ZenohSession {
     fn close(&self) -> Result<()> {
         let companions = self.companions.lock().unpoisoned().take();
         companions.iter().flatten().for_each(|other| drop(other.close()));
+        self.dialer.close();
         self.tunnels.stop_dialing();
         // Use a separate thread: zenoh blocks in place, which some runtimes do not allow.
         let (session, runtime) = (self.session.clone(), self.runtime.clone());

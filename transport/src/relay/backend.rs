@@ -10,6 +10,7 @@ use zenoh_protocol::core::ZenohIdProto;
 
 use super::local::LocalSocket;
 use super::origins::Origins;
+use crate::timer::BoxFuture;
 
 /// Maps a name to a suffix that is appended to a login name. zenoh sees neither certificates nor ports, so its rules
 /// identify a client by the extended name. Clients must not be able to guess a suffix.
@@ -28,7 +29,7 @@ pub struct Admission {
     pub routers: Aliases,
 }
 
-type IdTest = Box<dyn Fn(ZenohIdProto) -> bool + Send + Sync>;
+pub(crate) type IdTest = Box<dyn Fn(ZenohIdProto) -> bool + Send + Sync>;
 
 /// The session to which connections are passed.
 pub(crate) struct Backend {
@@ -39,6 +40,8 @@ pub(crate) struct Backend {
     pub(crate) lease: Duration,
     /// Whether the session has a connection with this id.
     pub(crate) is_connected: IdTest,
+    /// Completes when the session has finished closing its last connection with this id.
+    pub(crate) released: Box<dyn Fn(ZenohIdProto) -> BoxFuture<'static, ()> + Send + Sync>,
     /// Whether this id belongs to a running node of the cluster.
     pub(crate) is_node: IdTest,
 }

@@ -13,7 +13,7 @@ use super::stream::Stream;
 
 /// Time allowed for one side to read the remaining data after the other has closed. zenoh's own links linger
 /// equally long.
-const LINGER: Duration = Duration::from_secs(10);
+pub(super) const LINGER: Duration = Duration::from_secs(10);
 /// Buffer size of an idle connection. The buffer doubles whenever a read fills it.
 const MIN_BUFFER_BYTES: usize = 2 << 10;
 /// The size of one zenoh batch.
@@ -23,8 +23,12 @@ const MAX_BUFFER_BYTES: usize = 64 << 10;
 pub(super) async fn both_ways(remote: Stream, mut local: UnixStream) {
     let (from_remote, to_remote) = tokio::io::split(remote);
     let (from_local, to_local) = local.split();
-    let mut inward = pin!(copy_inward(from_remote, to_local));
-    let mut outward = pin!(copy_outward(from_local, to_remote));
+    until_closed(copy_inward(from_remote, to_local), copy_outward(from_local, to_remote)).await;
+}
+
+/// Runs the two directions of a connection. When one ends, the other has [`LINGER`] to finish.
+pub(super) async fn until_closed<T>(inward: impl Future<Output = T>, outward: impl Future<Output = T>) {
+    let (mut inward, mut outward) = (pin!(inward), pin!(outward));
     // An error in either direction means that the connection is lost; zenoh notices when its socket closes.
     let _ = tokio::select! {
         _ = &mut inward => timeout(LINGER, outward).await,
@@ -61,7 +65,7 @@ async fn copy_outward(mut local: ReadHalf<'_>, mut remote: impl AsyncWrite + Unp
 }
 
 /// Whether zenoh has closed its side, although bytes remain to be read.
-fn has_closed(local: &ReadHalf<'_>) -> bool {
+pub(super) fn has_closed(local: &ReadHalf<'_>) -> bool {
     let ready = futures_util::FutureExt::now_or_never(local.ready(Interest::READABLE));
     ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
 }

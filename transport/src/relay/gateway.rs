@@ -18,15 +18,18 @@ use self::shared::{Configs, Shared};
 use super::backend::Backend;
 use super::failures::{FailureCounts, Failures};
 use super::pending::Pending;
+use super::protection::{Protection, ProtectionStats, gossip};
 use super::route::{Protocol, Route};
 use super::{runtime, settings, wait_for};
-use crate::options::SessionOptions;
+use crate::options::{Mode, SessionOptions};
 use crate::redact::without_private_keys;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// How long open connections may take to deliver their last bytes when the gateway closes.
 const DRAIN: Duration = Duration::from_millis(300);
+/// The backlog of the clients of a router that is no node.
+const BACKLOG_BYTES: usize = 128 << 20;
 
 /// The listeners of a session that go through the relay.
 #[derive(Debug)]
@@ -56,13 +59,37 @@ impl Gateway {
     /// # Errors
     /// As [`Gateway::bind`].
     pub async fn open(options: &SessionOptions) -> Result<Gateway> {
+        let protection =
+            (options.mode == Mode::Router).then(|| Protection::new(options, BACKLOG_BYTES, false));
+        Gateway::open_with(options, protection).await
+    }
+
+    /// Like [`Gateway::open`], for the client port of a node. What slow clients have yet to read takes up to
+    /// `backlog_bytes`, so that no other client waits for them. A connection is renewed before its key ids run out.
+    /// With `relays_tcp`, this also covers plain TCP without access control.
+    ///
+    /// Open its sessions with [`open_behind`](crate::zenoh::ZenohSession::open_behind).
+    ///
+    /// # Errors
+    /// As [`Gateway::bind`].
+    pub async fn protecting(
+        options: &SessionOptions,
+        backlog_bytes: usize,
+        relays_tcp: bool,
+    ) -> Result<Gateway> {
+        Gateway::open_with(options, Some(Protection::new(options, backlog_bytes, relays_tcp))).await
+    }
+
+    async fn open_with(options: &SessionOptions, protection: Option<Protection>) -> Result<Gateway> {
+        let relays_tcp = protection.as_ref().is_some_and(|protection| protection.relays_tcp);
         let routes: Vec<Route> =
-            options.listen.iter().filter_map(|own| Route::listened(options, own)).collect();
+            options.listen.iter().filter_map(|own| Route::listened(options, own, relays_tcp)).collect();
         let is_encrypted = routes.iter().any(|route| route.protocol.is_encrypted());
         let shared = Shared {
             options: RwLock::new(options.clone()),
             tls: RwLock::new(is_encrypted.then(|| Configs::of(options)).transpose()?),
             closes_on_expiry: settings::flag(options, "close_link_on_expiration") == Some(true),
+            protection: protection.map(Arc::new),
             backend: watch::Sender::new(None),
             pending: Pending::new(options.pending_handshakes()),
             failures: Failures::default(),
@@ -149,6 +176,28 @@ impl Gateway {
         self.shared.failures.counts()
     }
 
+    /// Returns the counters of a [protecting](Gateway::protecting) gateway.
+    pub fn stats(&self) -> ProtectionStats {
+        self.protection().map(|protection| protection.stats()).unwrap_or_default()
+    }
+
+    /// While `is_on`, a [protecting](Gateway::protecting) gateway disconnects and refuses clients, and the peers of a
+    /// router, so that they try their other endpoints. It still admits [observers](SessionOptions::observing).
+    pub fn turn_clients_away(&self, is_on: bool) {
+        if let Some(protection) = self.protection() {
+            protection.turns_away.send_if_modified(|was_on| std::mem::replace(was_on, is_on) != is_on);
+        }
+    }
+
+    /// Returns whether it [turns clients away](Gateway::turn_clients_away).
+    pub fn turns_clients_away(&self) -> bool {
+        self.shared.protection.as_ref().is_some_and(|protection| *protection.turns_away.borrow())
+    }
+
+    pub(crate) fn protection(&self) -> Option<Arc<Protection>> {
+        self.shared.protection.clone()
+    }
+
     /// Closes the ports and all connections. Blocks for less than a second.
     pub fn close(&self) {
         let shared = self.shared.clone();
@@ -173,16 +222,17 @@ impl Drop for Gateway {
 
 impl Shared {
     async fn listen_on_all(self: Arc<Self>, routes: Vec<Route>) -> Result<Vec<String>> {
-        let is_between_nodes = self.options.read().unpoisoned().is_between_nodes();
+        let options = self.options.read().unpoisoned().clone();
         let listener =
             |protocol| Listener { shared: self.clone(), protocol, name: None, stop: self.closing.clone() };
-        let mut locators = Vec::new();
+        let (mut locators, mut plain) = (Vec::new(), Vec::new());
         for route in routes {
             let bound = listener(route.protocol).bind(&route).await?;
             let route = Route { port: bound.port(), ..route };
             locators.push(route.to_string());
+            plain.extend((route.protocol == Protocol::Tcp).then_some(bound));
             // Nodes of earlier versions dial the cluster port by QUIC.
-            if is_between_nodes && route.protocol == Protocol::Tls {
+            if options.is_between_nodes() && route.protocol == Protocol::Tls {
                 match listener(Protocol::Quic).bind_at(bound) {
                     Ok(_) => locators.push(Route { protocol: Protocol::Quic, ..route }.to_string()),
                     Err(error) => {
@@ -190,6 +240,14 @@ impl Shared {
                     }
                 }
             }
+        }
+        // Peers need only one router. With access control, they connect only where they are told to.
+        if let Some(protection) = &self.protection
+            && options.mode == Mode::Peer
+            && options.identities.is_empty()
+            && options.settings().flag("scouting/gossip/enabled") != Some(false)
+        {
+            protection.announced.get_or_init(|| plain.into_iter().flat_map(gossip::locators).collect());
         }
         Ok(locators)
     }

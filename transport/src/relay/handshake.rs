@@ -9,7 +9,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zenoh::internal::buffers::{HasReader, HasWriter};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
-use zenoh_protocol::transport::{InitSyn, TransportBody, TransportMessage, close};
+use zenoh_protocol::transport::{InitAck, InitSyn, TransportBody, TransportMessage, close};
 
 use super::account::{self, Account};
 use super::route::Protocol;
@@ -22,15 +22,14 @@ const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// How a handshake ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    Opened,
+    /// With the parameters that the acceptor has agreed to.
+    Opened { ack: Box<InitAck>, user: Option<String> },
     /// The acceptor requires a login, and the opener has none.
     LoginMissing,
     /// The opener has a login, and the acceptor has no access control.
     LoginUnexpected,
     /// The user is unknown, or the password is wrong.
-    LoginRejected {
-        user: String,
-    },
+    LoginRejected { user: String },
     /// The acceptor expects TLS.
     TlsExpected,
     /// Closed for another reason, such as too many sessions.
@@ -99,13 +98,13 @@ pub(super) async fn relay(
     let mut answer = Frame::read(acceptor).await?;
     let outcome = match answer.decode() {
         Some(TransportBody::InitAck(ack)) if has_login && ack.ext_auth.is_none() => Outcome::LoginUnexpected,
-        Some(TransportBody::InitAck(_)) => {
+        Some(TransportBody::InitAck(ack)) => {
             answer.write(opener).await?;
             let (open, user) = with_suffix(Frame::read(opener).await?, suffix);
             open.write(acceptor).await?;
             answer = Frame::read(acceptor).await?;
             match (answer.decode(), user) {
-                (Some(TransportBody::OpenAck(_)), _) => Outcome::Opened,
+                (Some(TransportBody::OpenAck(_)), user) => Outcome::Opened { ack: Box::new(ack), user },
                 (Some(body), Some(user)) if is_rejection(&body) => Outcome::LoginRejected { user },
                 _ => Outcome::Closed,
             }
@@ -140,14 +139,16 @@ pub(super) async fn log_in_for(
         // The acceptor reads a stream, on which the prefix counts towards the size of a batch.
         ack.batch_size = ack.batch_size.saturating_sub(PREFIX_BYTES);
     }
-    let TransportBody::OpenSyn(mut open) = Frame::exchange(TransportBody::InitAck(ack), opener).await? else {
+    let TransportBody::OpenSyn(mut open) =
+        Frame::exchange(TransportBody::InitAck(ack.clone()), opener).await?
+    else {
         return Err(io::ErrorKind::ConnectionAborted.into());
     };
     open.ext_auth = login;
     let mut answer = Frame::exchange(TransportBody::OpenSyn(open), acceptor).await?;
-    let outcome = if let TransportBody::OpenAck(ack) = &mut answer {
-        ack.ext_auth = None;
-        Outcome::Opened
+    let outcome = if let TransportBody::OpenAck(opened) = &mut answer {
+        opened.ext_auth = None;
+        Outcome::Opened { ack: Box::new(ack), user: None }
     } else {
         Outcome::Closed
     };

@@ -82,7 +82,7 @@ impl TlsFailure {
 /// Describes the cause of a refused zenoh handshake for the dialing side.
 pub(super) fn of_login(outcome: &Outcome) -> Option<String> {
     match outcome {
-        Outcome::Opened | Outcome::Closed => None,
+        Outcome::Opened { .. } | Outcome::Closed => None,
         Outcome::LoginMissing => Some("the server requires a login: a user and a password".to_owned()),
         Outcome::LoginUnexpected => Some(
             "the server accepts no login: it has no access control, or this port has fixed roles".to_owned(),

@@ -50,12 +50,14 @@ impl Route {
         Some(Route { protocol, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
     }
 
-    /// Returns the route of a listen endpoint, if the relay serves it. It serves plain TCP only for access
-    /// control, and for the [tokens of a router's peers](super::early_tokens).
-    pub(crate) fn listened(options: &SessionOptions, endpoint: &str) -> Option<Route> {
+    /// Returns the route of a listen endpoint, if the relay serves it. Unless `relays_tcp` is set, it serves plain
+    /// TCP only for access control and for a router.
+    pub(crate) fn listened(options: &SessionOptions, endpoint: &str, relays_tcp: bool) -> Option<Route> {
         Route::parse(endpoint).filter(|route| match route.protocol {
             Protocol::Udp => false,
-            Protocol::Tcp if options.identities.is_empty() => is_plain_router(options),
+            Protocol::Tcp if options.identities.is_empty() => {
+                options.can_relay_tcp() && (relays_tcp || options.mode == Mode::Router)
+            }
             Protocol::Tcp | Protocol::Tls | Protocol::Quic => is_relayed(options),
         })
     }
@@ -86,15 +88,35 @@ impl SessionOptions {
     /// Returns whether a gateway passes connections to this session. With access control, it can gain ports later.
     pub(crate) fn has_gateway(&self) -> bool {
         !self.identities.is_empty() && self.settings().get("access_control").is_some()
-            || self.listen.iter().any(|endpoint| Route::listened(self, endpoint).is_some())
+            || self.listen.iter().any(|endpoint| Route::listened(self, endpoint, false).is_some())
     }
 
     /// Returns the listen and connect endpoints that use zenoh's own links instead of the
     /// [relay](crate::relay).
     pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {
-        let listen = self.listen.iter().filter(|endpoint| Route::listened(self, endpoint).is_none());
         let connect = self.others().filter(|endpoint| Route::dialed(self, endpoint).is_none());
-        (listen.collect(), connect.collect())
+        (self.unrelayed_listeners(false), connect.collect())
+    }
+
+    /// Returns the listen endpoints that a [protecting](crate::relay::Gateway::protecting) gateway leaves to zenoh.
+    pub fn unrelayed_listeners(&self, relays_tcp: bool) -> Vec<&String> {
+        self.listen.iter().filter(|endpoint| Route::listened(self, endpoint, relays_tcp).is_none()).collect()
+    }
+
+    /// Returns whether zenoh treats all links alike, and announces its listeners only where the relay can correct them.
+    fn can_relay_tcp(&self) -> bool {
+        let settings = self.settings();
+        let has_other_gossip = match self.mode {
+            Mode::Router => settings.get("scouting/gossip/autoconnect").is_some(),
+            _ => settings.flag("scouting/gossip/multihop") == Some(true) || settings.get("gateway").is_some(),
+        };
+        settings.flag("scouting/multicast/enabled") != Some(true)
+            && !has_other_gossip
+            && self.treats_links_alike()
+    }
+
+    pub(crate) fn treats_links_alike(&self) -> bool {
+        !self.settings().tree().values().any(selects_links)
     }
 }
 
@@ -109,15 +131,6 @@ fn is_relayed(options: &SessionOptions) -> bool {
     let gossip = settings.flag("scouting/gossip/enabled") != Some(false);
     let is_in_mesh = options.mode != Mode::Client && !options.connect.is_empty();
     !sections.any(|(_, section)| selects_links(section)) && (has_access_control || !gossip || !is_in_mesh)
-}
-
-/// Returns whether a session is a router that others do not have to discover, and that treats all links alike.
-fn is_plain_router(options: &SessionOptions) -> bool {
-    let settings = options.settings();
-    options.mode == Mode::Router
-        && settings.flag("scouting/multicast/enabled") != Some(true)
-        && settings.get("scouting/gossip/autoconnect").is_none()
-        && !settings.tree().values().any(selects_links)
 }
 
 fn selects_links(value: &Value) -> bool {
@@ -177,7 +190,11 @@ mod tests {
             (guarded.clone(), "udp/a:1", false),
             (with(&guarded, "access_control", rules()), "tls/a:1", true),
         ] {
-            assert_eq!(Route::listened(&options, endpoint).is_some(), is_relayed, "{endpoint} {options:?}");
+            assert_eq!(
+                Route::listened(&options, endpoint, false).is_some(),
+                is_relayed,
+                "{endpoint} {options:?}"
+            );
         }
     }
 

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use sha3::Shake128;
 use sha3::digest::{ExtendableOutput, Update};
-use zenoh_protocol::core::{Bits, Field, Resolution, WhatAmI, ZenohIdProto};
+use zenoh_protocol::core::{Resolution, WhatAmI, ZenohIdProto};
 use zenoh_protocol::transport::init::ext;
 use zenoh_protocol::transport::{InitAck, InitSyn, OpenAck, OpenSyn, TransportBody, TransportSn};
 
 use super::account::{self, Account};
 use super::handshake::{Frame, is_rejection};
+use super::protection::Format;
 use super::stream::ByteStream;
 
 /// One side of a splice, after the first half of its handshake.
@@ -25,17 +26,17 @@ pub(super) struct Side<'a> {
     pub(super) ack: InitAck,
 }
 
-/// Asks a session that requires a login for its id and for all that it supports. Opens no transport.
-pub(super) async fn describe(mut session: &mut dyn ByteStream) -> io::Result<InitAck> {
+/// Asks a session for its id and for all that it supports. Opens no transport.
+pub(super) async fn describe(mut session: &mut dyn ByteStream, has_login: bool) -> io::Result<InitAck> {
     let everything = InitSyn {
         version: zenoh_protocol::VERSION,
         whatami: WhatAmI::Client,
-        zid: ZenohIdProto::rand(),
+        zid: crate::observer::new_id().parse().map_err(io::Error::other)?,
         resolution: Resolution::default(),
         batch_size: u16::MAX,
         ext_qos: Some(ext::QoS::new()),
         ext_qos_link: None,
-        ext_auth: account::offer(),
+        ext_auth: account::offer().filter(|_| has_login),
         ext_mlink: None,
         ext_lowlatency: None,
         ext_compression: Some(ext::Compression::new()),
@@ -44,6 +45,9 @@ pub(super) async fn describe(mut session: &mut dyn ByteStream) -> io::Result<Ini
     };
     match Frame::exchange(TransportBody::InitSyn(everything), &mut session).await? {
         TransportBody::InitAck(ack) => Ok(ack),
+        body if is_rejection(&body) && !has_login => {
+            Err(refused("the server requires a login: a user and a password"))
+        }
         _ => Err(io::ErrorKind::ConnectionAborted.into()),
     }
 }
@@ -122,11 +126,5 @@ fn initial_sn(local: &InitAck, remote: ZenohIdProto) -> TransportSn {
     let add = |hash: Shake128, id: ZenohIdProto| hash.chain(&id.to_le_bytes()[..id.size()]);
     let mut bytes = [0; 4];
     [local.zid, remote].into_iter().fold(Shake128::default(), add).finalize_xof_into(&mut bytes);
-    let bits = match local.resolution.get(Field::FrameSN) {
-        Bits::U8 => 7,
-        Bits::U16 => 14,
-        Bits::U32 => 28,
-        Bits::U64 => 32,
-    };
-    TransportSn::from_le_bytes(bytes) & (TransportSn::MAX >> (32 - bits))
+    TransportSn::from_le_bytes(bytes) & Format::of(local).sn_mask
 }

@@ -120,3 +120,12 @@ fn begin_quic(address: SocketAddr, host: &str, config: quinn::ClientConfig) -> i
 pub(super) fn quic_stream((send, receive): (quinn::SendStream, quinn::RecvStream)) -> Stream {
     Box::new(tokio::io::join(receive, send))
 }
+
+/// Keeps the kernel from queueing megabytes for a slow reader, which would hide its progress and delay urgent messages.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub(super) fn limit_unsent(socket: &TcpStream) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(128 << 10) {
+        tracing::debug!(%error, "failed to set TCP_NOTSENT_LOWAT");
+    }
+}

@@ -8,15 +8,18 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
+use super::backend::IdTest;
 use super::connect::{Connected, connect};
 use super::handshake::{self, Frame, Outcome};
+use super::protection::{self, Format, Party, Protection};
 use super::refusal::{self, TlsFailure};
-use super::route::{Route, single_stream};
-use super::{certificate, copy, runtime, settings, tls, wait_for};
+use super::route::{Protocol, Route, single_stream};
+use super::{certificate, runtime, settings, splice, tls, wait_for};
 use crate::endpoint::LOCAL_PROTOCOL;
-use crate::options::SessionOptions;
+use crate::options::{Mode, SessionOptions};
 use crate::relay::local::{LocalSocket, SocketDirectory};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -27,16 +30,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// The tunnels of one session.
-#[derive(Debug)]
 pub(crate) struct Tunnels {
     shared: Arc<Shared>,
     /// Local sockets by remote endpoint.
     sockets: Mutex<BTreeMap<String, LocalSocket>>,
 }
 
-#[derive(Debug)]
 struct Shared {
     options: SessionOptions,
+    protection: Option<Arc<Protection>>,
+    is_node: IdTest,
     /// The cause of the last connection failure, by remote endpoint.
     failures: Mutex<BTreeMap<String, Failure>>,
     connections: TaskTracker,
@@ -54,12 +57,18 @@ enum Failure {
 impl Tunnels {
     /// # Errors
     /// [`Error::Credentials`] when a tunnel is needed, and a certificate file is unusable.
-    pub(crate) fn new(options: &SessionOptions) -> Result<Self> {
+    pub(crate) fn new(
+        options: &SessionOptions,
+        protection: Option<Arc<Protection>>,
+        is_node: IdTest,
+    ) -> Result<Self> {
         if options.connect.iter().any(|endpoint| Route::dialed(options, endpoint).is_some()) {
             tls::client(options)?;
         }
         let shared = Shared {
             options: options.clone(),
+            protection,
+            is_node,
             failures: Mutex::default(),
             connections: TaskTracker::new(),
             closing: CancellationToken::new(),
@@ -68,12 +77,52 @@ impl Tunnels {
         Ok(Tunnels { shared: Arc::new(shared), sockets: Mutex::default() })
     }
 
+    pub(crate) fn options(&self) -> &SessionOptions {
+        &self.shared.options
+    }
+
+    pub(crate) fn protection(&self) -> Option<&Arc<Protection>> {
+        self.shared.protection.as_ref()
+    }
+
     /// Returns the endpoint that zenoh must dial to reach `remote`.
     pub(crate) fn endpoint(&self, remote: &str) -> Result<String> {
-        match Route::dialed(&self.shared.options, remote) {
+        self.endpoint_for(remote, self.options().mode == Mode::Router)
+    }
+
+    /// Like [`Tunnels::endpoint`]. With `needs_relay`, a protected session also dials plain TCP through a tunnel.
+    pub(crate) fn locator(&self, route: &Route, needs_relay: bool) -> zenoh::Result<Locator> {
+        self.endpoint_for(&route.to_string(), needs_relay)?.parse()
+    }
+
+    fn endpoint_for(&self, remote: &str, needs_relay: bool) -> Result<String> {
+        let is_protected = |route: &Route| {
+            needs_relay
+                && route.protocol != Protocol::Udp
+                && self.protection().is_some()
+                && self.options().treats_links_alike()
+        };
+        match Route::dialed(self.options(), remote).or_else(|| Route::parse(remote).filter(is_protected)) {
             Some(route) => self.open(route),
             None => Ok(single_stream(remote)),
         }
+    }
+
+    /// Returns the id and the mode of the session that answers at a route, without opening a transport.
+    pub(crate) async fn identify(&self, route: &Route) -> Option<(ZenohIdProto, WhatAmI)> {
+        let (shared, to) = (self.shared.clone(), route.clone());
+        let asking = async move {
+            let (mut stream, _) = connect(&shared.options, &to).await?;
+            splice::describe(
+                &mut stream,
+                shared.options.settings().get("transport/auth/usrpwd/user").is_some(),
+            )
+            .await
+        };
+        let asking = AbortOnDropHandle::new(runtime().ok()?.spawn(asking));
+        let answer = tokio::time::timeout(self.options().open_timeout(), asking).await.ok()?.ok()?;
+        let ack = answer.inspect_err(|error| self.shared.note(route, Some(Failure::of(error)))).ok()?;
+        Some((ack.zid, ack.whatami))
     }
 
     /// Returns the local endpoint of the tunnel for a route, opening the tunnel if necessary.
@@ -147,10 +196,10 @@ impl Shared {
 
     async fn serve(self: Arc<Self>, mut local: UnixStream, route: Route) {
         match self.closing.run_until_cancelled(Box::pin(self.open(&mut local, &route))).await {
-            Some(Ok((remote, expiry))) => {
+            Some(Ok(((remote, expiry), party))) => {
                 let closes = settings::flag(&self.options, "close_link_on_expiration") == Some(true);
                 tokio::select! {
-                    () = copy::both_ways(remote, local) => {}
+                    () = protection::serve(self.protection.as_deref().zip(party.as_ref()), &*self.is_node, remote, local) => {}
                     () = certificate::expired(expiry.filter(|_| closes)) => {}
                 }
             }
@@ -160,7 +209,7 @@ impl Shared {
     }
 
     /// Connects and forwards the zenoh handshake.
-    async fn open(&self, local: &mut UnixStream, route: &Route) -> io::Result<Connected> {
+    async fn open(&self, local: &mut UnixStream, route: &Route) -> io::Result<(Connected, Option<Party>)> {
         let init = Frame::read(local).await?;
         // zenoh sends nothing more until it gets a reply, and closes its socket when its own timeout expires.
         let (mut remote, expiry) = tokio::select! {
@@ -169,8 +218,14 @@ impl Shared {
         };
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
         let handshake = handshake::relay(init, local, &mut remote, None, report);
-        tokio::time::timeout(self.options.open_timeout(), handshake).await??;
-        Ok((remote, expiry))
+        let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
+            Outcome::Opened { ack, .. } => {
+                let (address, format) = (route.clone(), Format::of(&ack));
+                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format })
+            }
+            _ => None,
+        };
+        Ok(((remote, expiry), party))
     }
 
     /// Records how a connection ended, and logs a refusal unless it repeats the last one.
@@ -189,6 +244,11 @@ impl Shared {
 impl Failure {
     fn of(error: &io::Error) -> Failure {
         let refused = TlsFailure::of(error).map(|failure| Failure::Refused(failure.for_client()));
-        refused.unwrap_or_else(|| Failure::Unreachable(error.to_string()))
+        refused.unwrap_or_else(|| match error.kind() {
+            io::ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
+                Failure::Refused(error.to_string())
+            }
+            _ => Failure::Unreachable(error.to_string()),
+        })
     }
 }

@@ -5,11 +5,14 @@ use std::time::{Duration, Instant};
 
 use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder, ZRuntime};
 
+use super::announcer;
 use super::error::session_error;
-use super::workarounds::links::TransportGuard;
+use super::workarounds::dialing::is_dialed_by_zenoh;
+use super::workarounds::links::{TransportGuard, number};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::redact::{strip_source_locations, without_private_keys};
+use crate::relay::protection::Protection;
 use crate::relay::{LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
 use crate::{Error, Result};
 
@@ -29,10 +32,17 @@ pub(super) struct Started {
 
 /// Like `zenoh::open`, with `links` as an event handler. A client tries its endpoints in order until its
 /// timeout expires or an endpoint refuses it.
-pub(super) async fn start(options: &SessionOptions, links: Arc<TransportGuard>) -> Result<Started> {
-    let tunnels = Tunnels::new(options)?;
-    let (own, _) = options.unrelayed_endpoints();
-    let directory = options.has_gateway().then(SocketDirectory::create).transpose();
+pub(super) async fn start(
+    options: &SessionOptions,
+    links: Arc<TransportGuard>,
+    protection: Option<Arc<Protection>>,
+) -> Result<Started> {
+    let nodes = links.clone();
+    let is_node = Box::new(move |id| nodes.leader_has(number(&id)) == Some(true));
+    let tunnels = Tunnels::new(options, protection.clone(), is_node)?;
+    let own =
+        options.unrelayed_listeners(protection.as_ref().is_some_and(|protection| protection.relays_tcp));
+    let directory = (options.has_gateway() || protection.is_some()).then(SocketDirectory::create).transpose();
     let directory =
         directory.map_err(|error| Error::Session(format!("failed to create a local socket: {error}")))?;
     // Bound before the start returns, even if other listeners retry in the background.
@@ -41,11 +51,18 @@ pub(super) async fn start(options: &SessionOptions, links: Arc<TransportGuard>) 
         .map(|directory| format!("{LOCAL_PROTOCOL}/{}#exit_on_failure=true", directory.path()));
     let listen = local.chain(own.into_iter().map(|endpoint| single_stream(endpoint))).collect();
     let connect = options.others().map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
-    let config = options.to_zenoh_at(listen, connect)?;
+    let mut config = options.to_zenoh_at(listen, connect)?;
+    let listed = options.others().filter(|endpoint| is_dialed_by_zenoh(options, endpoint));
+    let listed: serde_json::Value =
+        listed.map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
+    config.insert_json5("connect/endpoints", &listed.to_string()).map_err(session_error)?;
 
     let mut runtime = RuntimeBuilder::new(config).build().await.map_err(session_error)?;
     let shared = DynamicRuntime::from(runtime.clone());
     links.attach(&runtime);
+    if let Some(protection) = protection {
+        announcer::attach(&runtime, &links, protection);
+    }
     shared.new_handler(links);
     // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;

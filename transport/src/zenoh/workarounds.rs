@@ -18,7 +18,7 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 14] = [
+    const VERIFIED: [(&str, &str); 17] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
@@ -30,7 +30,10 @@ mod tests {
         ("succession", "1.10.2"),
         ("time_range", "1.10.2"),
         ("turns", "1.10.2"),
-        ("relay/early_tokens", "1.10.2"),
+        ("relay/protection/backlog", "1.10.2"),
+        ("relay/protection/declarations", "1.10.2"),
+        ("relay/protection/gossip", "1.10.2"),
+        ("relay/protection/key_ids", "1.10.2"),
         ("relay/splice", "1.10.2"),
         ("the daemon's clients/endpoint/queryables", "1.10.2"),
     ];

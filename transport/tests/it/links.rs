@@ -133,22 +133,38 @@ async fn a_reconnecting_peer_sees_no_stale_ids() {
     forth.there().close();
 }
 
-/// Returns the endpoints that a session dials when a link is lost.
-fn dialed(session: &ZenohSession) -> Vec<String> {
-    let endpoints = session.zenoh().config().get("connect/endpoints").expect("a list");
-    serde_json::from_str(&endpoints).expect("of endpoints")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_one_of_two_mutually_dialing_peers_keeps_dialing() {
     let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
     let forth = TcpProxy::to(port_two.endpoint());
     let back = TcpProxy::to(port_one.endpoint());
     let (one, two) = tokio::join!(peer(&port_one, &forth), peer(&port_two, &back));
-    let id = |session: &ZenohSession| u128::from_str_radix(&session.id(), 16).expect("an id");
-    let (lower, higher) = if id(&one) < id(&two) { (one, two) } else { (two, one) };
-    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
-    assert_eq!(dialed(&higher).len(), 1);
+    let _two = serve(&two, "two");
+    for _ in 0..3 {
+        answers(&one, "two").await;
+        // Each side has time to see who dialed, and to add a link.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        one.reconnect(&two.id()).await;
+    }
+    answers(&one, "two").await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(one.zenoh().info().links().await.count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_is_dialed_again_however_soon_its_connection_closes() {
+    let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
+    let two = session("b0", &port_two, None).await;
+    let (_two, opened) = (serve(&two, "two"), two.zenoh().info().transport_events_listener().await.unwrap());
+    let one = session("a0", &port_one, Some(&port_two)).await;
+    for _ in 0..6 {
+        while tokio::time::timeout(DEADLINE, opened.recv_async()).await.unwrap().unwrap().kind()
+            != SampleKind::Put
+        {}
+        until("it is connected", || two.is_connected_to("a0")).await;
+        two.reconnect("a0").await;
+    }
+    answers(&one, "two").await;
 }
 
 /// Opens a node session that listens on its own endpoint and optionally dials another.
@@ -161,26 +177,22 @@ async fn session(id: &str, listen: &HeldPort, connect: Option<&HeldPort>) -> Arc
     ZenohSession::open(&options, "test").await.expect("a session opens")
 }
 
-/// zenoh keeps dialing an endpoint until something answers there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_at_a_removed_endpoint_is_disconnected() {
+async fn a_stranger_at_a_removed_endpoint_is_not_dialed() {
     let (own, removed) = (HeldPort::any(), HeldPort::any());
     let node = session("a0", &own, None).await;
     let _served = serve(&node, "node");
     let wire = TcpProxy::to(removed.endpoint());
     wire.there().close();
     node.dial(wire.endpoint().to_owned()).await;
-    assert_eq!(dialed(&node), [wire.endpoint()]);
+    assert_eq!(node.redialed(), [wire.endpoint()]);
     node.stop_dialing(wire.endpoint()).await;
-    assert!(dialed(&node).is_empty());
+    assert!(node.redialed().is_empty());
 
     let stranger = session("b0", &removed, None).await;
     let events = stranger.zenoh().info().transport_events_listener().await.expect("a listener");
     wire.there().restore();
-    for kind in [SampleKind::Put, SampleKind::Delete] {
-        let event = tokio::time::timeout(DEADLINE, events.recv_async()).await.expect("an event in time");
-        assert_eq!(event.expect("an event").kind(), kind);
-    }
+    assert!(tokio::time::timeout(Duration::from_secs(1), events.recv_async()).await.is_err());
     assert_eq!(ask(&stranger, "node").await, None);
 
     node.dial(wire.endpoint().to_owned()).await;
@@ -195,15 +207,10 @@ async fn a_peer_that_stops_dialing_is_dialed() {
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
     let _lower = serve(&lower, "lower");
     answers(&higher, "lower").await;
-    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
 
     higher.close().expect("it closes");
     let higher = session("b0", &port_two, None).await;
     answers(&higher, "lower").await;
-    // The endpoint is listed again, and no temporary entry remains.
-    assert_eq!(dialed(&lower), [port_two.endpoint()]);
-    let listens = lower.zenoh().config().get("listen/endpoints").expect("a list");
-    assert!(listens.contains(port_one.endpoint()), "{listens}");
     // The peer is dialed again after any later loss.
     higher.close().expect("it closes");
     let higher = session("b0", &port_two, None).await;
@@ -217,7 +224,6 @@ async fn a_restarted_peer_that_dials_is_not_dialed() {
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
     let _lower = serve(&lower, "lower");
     answers(&higher, "lower").await;
-    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
     higher.close().expect("it closes");
     let higher = session("b1", &port_two, Some(&port_one)).await;
     answers(&higher, "lower").await;
@@ -227,10 +233,9 @@ async fn a_restarted_peer_that_dials_is_not_dialed() {
     let _watch = lower.watch(&key("alive"), Arc::new(note)).expect("it is watched");
     let _alive = higher.announce(&key("alive")).expect("it is announced");
     until("the token is seen", || !seen.lock().expect("no holder panics").is_empty()).await;
-    // Wait longer than the timeout for an absent peer. A second link would close the connection.
-    tokio::time::sleep(Duration::from_secs(14)).await;
+    // Wait longer than any delay between attempts. A second link would close the connection.
+    tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(*seen.lock().expect("no holder panics"), [true]);
-    assert!(dialed(&lower).is_empty());
 }
 
 /// Nodes that discovered each other by gossip do not have each other in their endpoint lists.

@@ -12,21 +12,26 @@ use tokio_util::sync::CancellationToken;
 use zenoh_protocol::transport::TransportBody;
 
 use super::shared::Shared;
-use crate::options::Mode;
 use crate::relay::account::Account;
+use crate::relay::backend::Backend;
 use crate::relay::datagrams::DatagramListener;
 use crate::relay::handshake::{self, Frame, Outcome};
 use crate::relay::origins::Origin;
 use crate::relay::pending::Slot;
+use crate::relay::protection::{Format, Party};
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::{Protocol, Route};
 use crate::relay::stream::{self, Stream};
-use crate::relay::{certificate, early_tokens, settings};
+use crate::relay::{certificate, settings};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// Delay after a failed accept, for example at the open file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a port that turns clients away keeps a silent connection. Clients test a port with one, and take a longer
+/// wait for a sign that their login was rejected.
+const FIRST_BYTE: Duration = Duration::from_millis(50);
 
 /// A connection whose TLS handshake is done, with the client's certificates.
 type Accepted = (Stream, Vec<CertificateDer<'static>>);
@@ -86,6 +91,12 @@ impl Listener {
     }
 
     async fn secure_tcp(self, socket: TcpStream) -> io::Result<Accepted> {
+        if let Some(protection) = &self.shared.protection {
+            stream::limit_unsent(&socket);
+            if *protection.turns_away.borrow() {
+                tokio::time::timeout(FIRST_BYTE, socket.readable()).await??;
+            }
+        }
         if self.protocol == Protocol::Tcp {
             return Ok((Box::new(socket), Vec::new()));
         }
@@ -143,18 +154,18 @@ impl Listener {
             let opening = Box::pin(async {
                 let (mut remote, chain) = accepted.await?;
                 let init = Frame::read(&mut remote).await?;
-                let is_router = this.shared.options.read().unpoisoned().mode == Mode::Router;
-                let has_early_tokens = is_router && early_tokens::may_send(&init);
-                let local = this.open(init, &mut remote, &chain, address).await?;
-                io::Result::Ok((remote, local, certificate::expiry(&chain), has_early_tokens))
+                let backend = this.shared.backend().await?;
+                let (local, party) = this.open(&backend, init, &mut remote, &chain, address).await?;
+                io::Result::Ok((backend, party, remote, local, chain))
             });
             match slot.run(opening).await {
-                Some(Ok((remote, (local, _origin), expiry, has_early_tokens))) => {
-                    let copy = |remote| this.shared.copy(remote, local, expiry);
-                    match has_early_tokens {
-                        true => Box::pin(early_tokens::corrected(remote, copy)).await,
-                        false => copy(remote).await,
-                    }
+                Some(Ok((backend, party, remote, local, chain))) => {
+                    let (certificate, expiry) =
+                        (certificate::common_name(&chain), certificate::expiry(&chain));
+                    let _origin = party.as_ref().map(|party| {
+                        backend.origins.add(party.id, Origin { address: party.address.clone(), certificate })
+                    });
+                    this.shared.copy(&backend, party, remote, local, expiry).await;
                 }
                 Some(Err(error)) => match TlsFailure::of(&error) {
                     Some(failure) => this.shared.failures.handshake(address, failure.for_server()),
@@ -166,24 +177,33 @@ impl Listener {
         self.shared.connections.spawn(self.shared.closed.clone().run_until_cancelled_owned(serving));
     }
 
-    /// Forwards the zenoh handshake that begins with `init` to the session. Returns an origin if the session accepts it.
+    /// Forwards the zenoh handshake that begins with `init` to the session. Returns the client if the session accepts it.
     async fn open(
         &self,
+        backend: &Backend,
         init: Frame,
         remote: &mut Stream,
         chain: &[CertificateDer<'_>],
         address: SocketAddr,
-    ) -> io::Result<(UnixStream, Option<Arc<Origin>>)> {
-        let backend = self.shared.backend().await?;
+    ) -> io::Result<(UnixStream, Option<Party>)> {
         let failures = &self.shared.failures;
         let certificate = certificate::common_name(chain);
         let suffix = match &self.name {
             Some(name) => backend.admission.listeners.get(name),
             None => certificate.as_ref().and_then(|name| backend.admission.certificates.get(name)),
         };
-        let mut local = backend.connect().await?;
         let syn = if let Some(TransportBody::InitSyn(syn)) = init.decode() { Some(syn) } else { None };
-        let id = syn.as_ref().map(|syn| syn.zid);
+        let opener = syn.as_ref().map(|syn| (syn.zid, syn.whatami));
+        if let Some((protection, (id, mode))) = self.shared.protection.as_ref().zip(opener)
+            && *protection.turns_away.borrow()
+            && protection.is_dependent(id, mode)
+        {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        if let Some((id, _)) = opener {
+            (backend.released)(id).await;
+        }
+        let mut local = backend.connect().await?;
         let outcome = match (syn, suffix) {
             (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
                 // The session would refuse the node itself while this connection lasts.
@@ -214,9 +234,11 @@ impl Listener {
             }
         };
         let host = address.ip().to_canonical().to_string();
-        let origin =
-            Origin { address: Route { protocol: self.protocol, host, port: address.port() }, certificate };
-        Ok((local, id.filter(|_| outcome == Outcome::Opened).map(|id| backend.origins.add(id, origin))))
+        let (Outcome::Opened { ack, user }, Some((id, mode))) = (outcome, opener) else {
+            return Ok((local, None));
+        };
+        let address = Route { protocol: self.protocol, host, port: address.port() };
+        Ok((local, Some(Party { id, mode, address, user: user.or(certificate), format: Format::of(&ack) })))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::relay::account::Account;
 use crate::relay::backend::Backend;
 use crate::relay::connect::{Connected, connect};
 use crate::relay::origins::Origin;
+use crate::relay::protection::{Format, Party};
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::Route;
 use crate::relay::splice::{self, Side, refused};
@@ -44,7 +45,7 @@ pub(super) struct Outbound {
 }
 
 enum Attempt {
-    Opened(Connected, UnixStream, ZenohIdProto),
+    Opened(Connected, UnixStream, Party),
     /// The two sessions have a connection already. zenoh accepts only one.
     Redundant(ZenohIdProto),
     /// The endpoint leads to this session.
@@ -61,12 +62,13 @@ impl Outbound {
         while let Ok(backend) = self.shared.backend().await {
             let attempt = tokio::time::timeout(OPEN_TIMEOUT, Box::pin(self.attempt(&backend))).await;
             match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(Attempt::Opened((remote, expiry), local, id)) => {
-                    let _origin =
-                        backend.origins.add(id, Origin { address: self.route.clone(), certificate: None });
+                Ok(Attempt::Opened((remote, expiry), local, party)) => {
+                    let _origin = backend
+                        .origins
+                        .add(party.id, Origin { address: self.route.clone(), certificate: None });
                     tracing::info!(endpoint, remote = ?self.remote, "connected");
                     logged = None;
-                    self.shared.copy(remote, local, expiry).await;
+                    self.shared.copy(&backend, Some(party), remote, local, expiry).await;
                 }
                 Ok(Attempt::Redundant(id)) => {
                     while (backend.is_connected)(id) {
@@ -96,7 +98,7 @@ impl Outbound {
                 backend.admission.routers.get(&self.endpoint).map(|suffix| Account::of_suffix(suffix))
             }
         };
-        let own = async { splice::describe(&mut backend.connect().await?).await }.await;
+        let own = async { splice::describe(&mut backend.connect().await?, true).await }.await;
         let (Some(account), Ok(own)) = (account, own) else { return Ok(Attempt::Unwanted) };
 
         let (mut stream, expiry) = connect(&options, &self.route).await?;
@@ -116,9 +118,11 @@ impl Outbound {
         }
         let mut socket = backend.connect().await?;
         let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
-        let id = remote.ack.zid;
+        let InitAck { zid: id, whatami: mode, .. } = remote.ack;
+        let party =
+            Party { id, mode, address: self.route.clone(), user: None, format: Format::of(&local.ack) };
         splice::join(local, remote, backend.lease).await?;
-        Ok(Attempt::Opened((stream, expiry), socket, id))
+        Ok(Attempt::Opened((stream, expiry), socket, party))
     }
 
     /// Returns why the session that has answered is not of the expected kind.

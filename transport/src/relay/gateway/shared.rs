@@ -13,8 +13,9 @@ use crate::options::SessionOptions;
 use crate::relay::backend::Backend;
 use crate::relay::failures::Failures;
 use crate::relay::pending::Pending;
+use crate::relay::protection::{self, Party, Protection};
 use crate::relay::stream::{self, Stream};
-use crate::relay::{certificate, copy, tls};
+use crate::relay::{certificate, tls};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -24,6 +25,7 @@ pub(super) struct Shared {
     /// `None` without an encrypted listener.
     pub(super) tls: RwLock<Option<Configs>>,
     pub(super) closes_on_expiry: bool,
+    pub(super) protection: Option<Arc<Protection>>,
     pub(super) backend: watch::Sender<Option<Arc<Backend>>>,
     pub(super) pending: Arc<Pending>,
     pub(super) failures: Failures,
@@ -60,9 +62,16 @@ impl Shared {
     }
 
     /// Serves an open connection. `expiry` is that of the remote certificates.
-    pub(super) async fn copy(&self, remote: Stream, local: UnixStream, expiry: Option<SystemTime>) {
+    pub(super) async fn copy(
+        &self,
+        backend: &Backend,
+        party: Option<Party>,
+        remote: Stream,
+        local: UnixStream,
+        expiry: Option<SystemTime>,
+    ) {
         tokio::select! {
-            () = copy::both_ways(remote, local) => {}
+            () = protection::serve(self.protection.as_deref().zip(party.as_ref()), &*backend.is_node, remote, local) => {}
             () = certificate::expired(expiry.filter(|_| self.closes_on_expiry)) => {}
         }
     }

@@ -1,283 +1,261 @@
-//! Decides which peer dials which, where zenoh's own rule is not enough. zenoh dials the endpoints in its
-//! connect list, and redials them when a connection is lost.
+//! Keeps a session connected to its peers. One loop runs for each endpoint: while the session that answers there has no
+//! connection with this one, it is dialed. The loop depends on no event, so no lost event can end it.
 //!
-//! Nodes that list each other dial each other and end up with two links. When a connection breaks, or one
-//! node stalls for a while, both would redial at the same moment, and the new link of one could join the
-//! transport that the other is closing (see [`links`](super::links)). The node with the lower id therefore
-//! removes the other from its list, so that only one side dials. If that side is responsive but does not
-//! reconnect, it is put back on the list, because it may have been started with a different list.
-//!
-//! Nodes that found each other through gossip are on no list, so zenoh would not redial. The node that dialed
-//! before therefore redials. This applies only to nodes, that is, to peers whose other session is connected
-//! to the session that [leads](crate::zenoh::ZenohSession::lead) this one.
-//!
-//! Upstream cause: `closed_link` and `closed_session` (zenoh, net/runtime/orchestrator.rs) redial every lost
-//! endpoint that is in the connect list, at both ends, and no other endpoint. The functions that dial with retries
-//! are private, and only `Runtime::start` calls them for a new endpoint. They cannot be cancelled: they retry until
-//! something answers, so that connection is [rejected](TransportGuard::retired) if the endpoint was removed.
+//! Upstream cause: `closed_session` (zenoh, net/runtime/orchestrator.rs) redials only an endpoint that
+//! `peers_connector_retry` has recorded, which it does after the transport has opened and may have closed again. It never
+//! redials a peer that gossip has found, cannot be cancelled, and dials from both ends at once, although a new link can
+//! then join the transport that the other end is closing (see [`links`](super::links)).
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
+mod connect_list;
 
-use futures_util::future::join_all;
-use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::oneshot;
-use tokio::time::MissedTickBehavior;
-use zenoh::internal::runtime::Runtime;
-use zenoh_link::{Link, Locator};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use zenoh::internal::runtime::{Runtime, ZRuntime};
+use zenoh_link::Link;
+use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 
+pub(crate) use self::connect_list::is_dialed_by_zenoh;
 use super::follower::sibling;
-use super::links::{Opened, TransportGuard};
-use crate::endpoint;
+use super::links::{TransportGuard, number};
+use crate::endpoint::LOCAL_PROTOCOL;
+use crate::relay::protection::key_ids;
+use crate::relay::{Route, Tunnels};
+use crate::unpoisoned::Unpoisoned;
 
-const ENDPOINTS: &str = "connect/endpoints";
-/// Interval between checks of whether the peers are connected.
+/// The first delay between attempts, which then doubles.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// The longest delay while nothing answers.
+const SILENT_PAUSE: Duration = Duration::from_millis(400);
+/// The longest delay while a session answers, but refuses the connection. zenoh logs each such attempt.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+/// How long the side that accepted a lost connection leaves the next one to the other side.
+const YIELD_TIME: Duration = Duration::from_secs(1);
+/// A router repeats its declarations only if a computation of its routes has seen the connection missing. It runs
+/// one every 100 ms at most (zenoh, net/routing/hat/router).
+const ROUTER_PAUSE: Duration = Duration::from_millis(300);
+/// Interval between checks of an open connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of consecutive checks without a peer after which its endpoints are probed, and between further
-/// probes. Checks are counted instead of time, because this session may itself have been stalled.
-const CHECKS_PER_PROBE: u32 = 3;
-/// Number of missed checks after which a peer that was never on the list is forgotten.
-const MAX_MISSED_CHECKS: u32 = 3600;
-/// Timeout for probing an endpoint. A stalled peer does not respond, and is left to dial when it resumes.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a peer that only gossip has named is dialed, if it is a node and if it is not.
+const REMEMBERED: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(30));
 
-/// A peer that zenoh will not dial again.
-struct Unlisted {
-    endpoints: Vec<String>,
-    /// Whether the endpoints were removed from the list and must be restored to it. Otherwise they came from
-    /// gossip.
-    was_listed: bool,
-    /// Whether the leading session was also connected to this peer, which identifies it as a node.
-    is_node: bool,
-    /// Number of consecutive checks in which the peer was absent.
-    missed: u32,
-    /// Whether the peer responded to the last probe and has not connected since.
-    is_awake: bool,
-}
-
-/// A change to the endpoints that a session dials.
-#[derive(Debug)]
-pub(crate) enum Change {
-    /// Dial the endpoint, and redial it whenever the connection is lost.
-    Add(String),
-    /// Make no further connection to the endpoint.
-    Remove(String),
-}
-
-/// Tracks the transports of a session until it closes. Only this task writes the connect list; it confirms each
-/// change on the channel that comes with it.
-pub(crate) async fn follow(
+pub(crate) struct Dialer {
     runtime: Runtime,
-    mut opened: UnboundedReceiver<Opened>,
-    mut changes: UnboundedReceiver<(Change, oneshot::Sender<()>)>,
     links: Arc<TransportGuard>,
-) {
-    let own = u128::from_le_bytes(runtime.zid().to_le_bytes());
-    let mut unlisted = HashMap::<u128, Unlisted>::new();
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
-    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            opened = opened.recv() => {
-                let Some(Opened { peer, links: all }) = opened else { return };
-                // The process has dialed itself at an address that it did not recognize as its own.
-                let is_self = peer == sibling(own);
-                let listeners = runtime.get_locators();
-                let (others, dialed): (Vec<Link>, Vec<Link>) =
-                    all.into_iter().partition(|link| was_accepted(link, &listeners));
-                if !dialed.is_empty()
-                    && let Some(found) = note(&runtime, dialed, is_self || !others.is_empty() && own < peer).await
-                    && !is_self
-                {
-                    unlisted.entry(peer).or_insert(found);
+    tunnels: Arc<Tunnels>,
+    listed: Mutex<BTreeMap<String, Listed>>,
+    /// Serializes the changes to zenoh's own list.
+    changing: tokio::sync::Mutex<()>,
+    closed: CancellationToken,
+}
+
+struct Listed {
+    /// The session that last answered at the endpoint.
+    peer: Option<u128>,
+    _task: AbortOnDropHandle<Option<()>>,
+}
+
+/// What the loop of an endpoint remembers.
+#[derive(Default)]
+struct Target {
+    endpoint: String,
+    /// The only session to accept there, if gossip has named the endpoint.
+    discovered: Option<u128>,
+    is_node: bool,
+    /// The session that dialed the last connection, and is expected to dial the next.
+    yields_to: Option<u128>,
+    /// Whether the relay must count the ids of the keys on the next connection.
+    needs_relay: bool,
+}
+
+impl Dialer {
+    /// `opened` receives the id of each peer or router that connects. The dialer runs until it is closed.
+    pub(crate) fn start(
+        runtime: Runtime,
+        links: Arc<TransportGuard>,
+        tunnels: Arc<Tunnels>,
+        opened: UnboundedReceiver<u128>,
+    ) -> Arc<Self> {
+        let (listed, changing, closed) =
+            (Mutex::default(), Default::default(), runtime.get_cancellation_token());
+        let dialer =
+            Arc::new(Dialer { runtime, links, tunnels, listed, changing, closed: closed.child_token() });
+        if dialer.runtime.whatami() != WhatAmI::Client {
+            dialer.spawn(Dialer::follow_gossip(Arc::downgrade(&dialer), opened)).detach();
+        }
+        dialer
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.cancel();
+    }
+
+    /// Runs a task of the session on zenoh's threads, to whose reactor its sockets belong.
+    pub(crate) fn spawn(
+        &self,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortOnDropHandle<Option<()>> {
+        AbortOnDropHandle::new(ZRuntime::Net.spawn(self.closed.clone().run_until_cancelled_owned(task)))
+    }
+
+    pub(crate) async fn add(self: &Arc<Self>, endpoint: String) {
+        if !is_dialed_by_zenoh(self.tunnels.options(), &endpoint) {
+            let target = Target { endpoint: endpoint.clone(), ..Target::default() };
+            let start = || Listed { peer: None, _task: self.spawn(self.clone().keep_connected(target)) };
+            self.listed.lock().unpoisoned().entry(endpoint).or_insert_with(start);
+        } else if self.runtime.whatami() != WhatAmI::Client {
+            let _changing = self.changing.lock().await;
+            if let Err(error) = connect_list::add(&self.runtime, &self.tunnels, &endpoint).await {
+                tracing::warn!(%error, "failed to dial a peer");
+            }
+        }
+    }
+
+    pub(crate) async fn remove(&self, endpoint: &str) {
+        if self.listed.lock().unpoisoned().remove(endpoint).is_none() {
+            let _changing = self.changing.lock().await;
+            connect_list::remove(&self.runtime, &self.tunnels, endpoint);
+        }
+    }
+
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        let own: Vec<String> = self.listed.lock().unpoisoned().keys().cloned().collect();
+        [own, connect_list::get(&self.runtime)].concat()
+    }
+
+    /// Returns whether each listed endpoint is connected, or leads to this process.
+    pub(crate) fn is_complete(&self) -> bool {
+        let is_done = |peer| self.is_own(peer) || !self.links.links_with(peer).is_empty();
+        self.listed.lock().unpoisoned().values().all(|listed| listed.peer.is_some_and(is_done))
+    }
+
+    fn own(&self) -> u128 {
+        u128::from_le_bytes(self.runtime.zid().to_le_bytes())
+    }
+
+    fn is_own(&self, peer: u128) -> bool {
+        peer == self.own() || peer == sibling(self.own())
+    }
+
+    /// Starts a loop for each peer that zenoh has dialed because gossip named it.
+    async fn follow_gossip(this: Weak<Self>, mut opened: UnboundedReceiver<u128>) {
+        let mut loops = HashMap::<u128, AbortOnDropHandle<_>>::new();
+        while let Some((peer, this)) = opened.recv().await.zip(this.upgrade()) {
+            loops.retain(|_, task| !task.is_finished());
+            let is_listed = this.listed.lock().unpoisoned().values().any(|listed| listed.peer == Some(peer));
+            let dialed = this.links.links_with(peer).into_iter().find(|link| !this.was_accepted(link));
+            let endpoint = dialed.map(|link| link.dst.to_string());
+            if this.is_own(peer) {
+                if let Some(endpoint) = endpoint {
+                    let _changing = this.changing.lock().await;
+                    connect_list::remove_resolving_to(&this.runtime, endpoint).await;
                 }
-                if is_self {
-                    links.end_with(peer).await;
+                this.links.end_with(peer).await;
+            } else if let Some(endpoint) = endpoint.filter(|_| !is_listed) {
+                let target = Target { endpoint, discovered: Some(peer), ..Target::default() };
+                loops.entry(peer).or_insert_with(|| this.spawn(this.clone().keep_connected(target)));
+            }
+        }
+    }
+
+    async fn keep_connected(self: Arc<Self>, mut target: Target) {
+        let Some(route) = Route::parse(&target.endpoint) else { return };
+        let (mut peer, mut pause, mut lost) = (target.discovered, FIRST_PAUSE, Instant::now());
+        loop {
+            let began = Instant::now();
+            if let Some(peer) = peer
+                && self.await_loss(peer, &mut target).await
+            {
+                lost = Instant::now();
+                pause = if began.elapsed() > SILENT_PAUSE { FIRST_PAUSE } else { pause };
+            }
+            let is_remembered = target.is_node && lost.elapsed() < REMEMBERED.0
+                || target.needs_relay && lost.elapsed() < REMEMBERED.1;
+            if target.discovered.is_some() && !is_remembered {
+                return;
+            }
+            let mut longest = SILENT_PAUSE;
+            if let Some((id, mode)) = self.tunnels.identify(&route).await {
+                let was_known = peer.replace(number(&id)) == Some(number(&id));
+                if let Some(listed) = self.listed.lock().unpoisoned().get_mut(&target.endpoint) {
+                    listed.peer = peer;
                 }
+                if self.is_own(number(&id)) || target.discovered.is_some() && !was_known {
+                    return;
+                }
+                if was_known && mode == WhatAmI::Router {
+                    sleep(ROUTER_PAUSE.saturating_sub(lost.elapsed())).await;
+                }
+                if target.yields_to == peer {
+                    sleep(YIELD_TIME).await;
+                }
+                self.connect(id, &route, target.needs_relay || mode == WhatAmI::Router).await;
+                longest = REFUSED_PAUSE;
             }
-            Some((change, done)) = changes.recv() => {
-                apply(&runtime, &links, &mut unlisted, change).await;
-                // The caller may have stopped waiting.
-                let _ = done.send(());
+            let is_connected = peer.is_some_and(|peer| !self.links.links_with(peer).is_empty());
+            sleep(if is_connected { FIRST_PAUSE } else { pause.min(longest) }).await;
+            pause = longest.min(2 * pause);
+        }
+    }
+
+    /// Does nothing if the peer is connected already.
+    async fn connect(&self, peer: ZenohIdProto, route: &Route, needs_relay: bool) {
+        let locator = match self.tunnels.locator(route, needs_relay) {
+            Ok(locator) => locator,
+            Err(error) => return tracing::warn!(%route, %error, "failed to dial a peer"),
+        };
+        self.links.await_release(peer).await;
+        // Only closing may cancel this, because zenoh would never dial that peer again.
+        let runtime = self.runtime.clone();
+        let connecting = async move { runtime.connect_peer(&peer, &[locator]).await };
+        // The caller sees the result in the links of the session.
+        let _ = ZRuntime::Net.spawn(self.closed.clone().run_until_cancelled_owned(connecting)).await;
+    }
+
+    /// Waits until there is no connection with the peer, and returns whether there was one.
+    async fn await_loss(&self, peer: u128, target: &mut Target) -> bool {
+        let withdrawals = || self.tunnels.protection().map_or(0, |it| it.withdrawals.load(Ordering::Relaxed));
+        let (renewal, mut most_links) = (withdrawals() + u64::from(key_ids::WITH_OTHERS), 0);
+        loop {
+            let changed = self.links.changed.notified();
+            let links = self.links.links_with(peer);
+            if links.is_empty() {
+                return most_links > 0;
             }
-            _ = check.tick(), if !unlisted.is_empty() => {
-                let due = take_due_peers(&links, own, &mut unlisted);
-                unlisted.extend(probe_peers(&runtime, &links, due).await);
+            if links.len() > most_links {
+                most_links = links.len();
+                let accepted = links.iter().filter(|link| self.was_accepted(link)).count();
+                target.yields_to =
+                    (accepted == links.len() || accepted > 0 && self.own() < peer).then_some(peer);
             }
-        }
-    }
-}
-
-/// Removes and returns the peers that have been absent long enough to be probed.
-fn take_due_peers(
-    links: &TransportGuard,
-    own: u128,
-    unlisted: &mut HashMap<u128, Unlisted>,
-) -> Vec<(u128, Unlisted)> {
-    for (peer, found) in unlisted.iter_mut() {
-        found.is_node |= links.leader_has(*peer) == Some(true);
-        if links.is_connected(*peer) {
-            (found.missed, found.is_awake) = (0, false);
-        } else {
-            found.missed += 1;
-        }
-    }
-    unlisted.retain(|_, found| {
-        found.was_listed || found.missed == 0 || found.is_node && found.missed < MAX_MISSED_CHECKS
-    });
-    let is_due = |peer: &u128, found: &mut Unlisted| {
-        // Both sides may be about to dial, so one of them waits longer.
-        let checks_per_probe = if own < *peer { 2 * CHECKS_PER_PROBE } else { CHECKS_PER_PROBE };
-        found.missed > 0 && found.missed.is_multiple_of(checks_per_probe)
-    };
-    unlisted.extract_if(is_due).collect()
-}
-
-/// Dials the peers that are responsive but do not dial, and returns the others.
-async fn probe_peers(
-    runtime: &Runtime,
-    links: &TransportGuard,
-    absent: Vec<(u128, Unlisted)>,
-) -> Vec<(u128, Unlisted)> {
-    let asked = absent.into_iter().map(async |(peer, found)| {
-        let answered = probe_endpoints(runtime, &found.endpoints).await;
-        (answered, peer, found)
-    });
-    let mut left = Vec::new();
-    for (answered, peer, found) in join_all(asked).await {
-        match answered {
-            None => left.push((peer, Unlisted { is_awake: false, ..found })),
-            // The peer has restarted and dialed.
-            Some(id) if links.is_connected(id) => {
-                left.push((id, Unlisted { missed: 0, is_awake: false, ..found }));
+            target.is_node |= self.links.leader_has(peer) == Some(true);
+            // No relay counts the key ids of such a link, and each withdrawal may have left one behind.
+            let is_direct = |link: &Link| link.dst.protocol().as_str() != LOCAL_PROTOCOL;
+            if !target.is_node && withdrawals() >= renewal && links.iter().any(is_direct) {
+                tracing::info!(
+                    address = target.endpoint,
+                    "renewing a connection to free the ids of its keys"
+                );
+                (target.needs_relay, target.yields_to) = (true, None);
+                self.links.end_with(peer).await;
             }
-            Some(id) if id == peer && found.is_awake => dial_again(runtime, found).await,
-            // The peer may have just resumed or started, and be about to dial.
-            Some(id) => left.push((id, Unlisted { is_awake: true, ..found })),
+            // A timeout only starts the next check.
+            let _ = timeout(CHECK_INTERVAL, changed).await;
         }
     }
-    left
-}
 
-/// Returns the id of the session that responds at one of the endpoints.
-async fn probe_endpoints(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
-    let mut config = zenoh::Config::from((**runtime.config().lock()).clone());
-    // With this session's id, the probe would join this session's transports.
-    let id = format!("{:x}", uuid::Uuid::new_v4().as_u128() | 1 << 127);
-    for (key, value) in [
-        ("id", json!(id)),
-        ("mode", json!("client")),
-        ("listen/endpoints", json!([])),
-        ("scouting/multicast/enabled", json!(false)),
-        ("scouting/gossip/enabled", json!(false)),
-        (ENDPOINTS, json!(endpoints)),
-        ("connect/timeout_ms", json!(0)),
-        ("connect/exit_on_failure", json!(true)),
-    ] {
-        config.insert_json5(key, &value.to_string()).expect("the values are valid for these keys");
+    /// Compares ports, because a wildcard listener accepts on any address. A Unix socket has no port.
+    fn was_accepted(&self, link: &Link) -> bool {
+        let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+        self.runtime.get_locators().iter().any(|own| match port(own.address().as_str()) {
+            Some(own) => port(link.src.address().as_str()) == Some(own),
+            None => own.address() == link.src.address(),
+        })
     }
-    let session = tokio::time::timeout(PROBE_TIMEOUT, zenoh::open(config)).await.ok()?.ok()?;
-    let info = session.info();
-    let found = info.peers_zid().await.chain(info.routers_zid().await).next();
-    // The session ends even if closing fails.
-    let _ = session.close().await;
-    found.map(|id| u128::from_le_bytes(id.to_le_bytes()))
-}
-
-/// Returns whether a link is inbound. Compares ports, because a wildcard listener accepts on any address. A
-/// Unix socket has no port.
-fn was_accepted(link: &Link, listeners: &[Locator]) -> bool {
-    listeners.iter().any(|own| match port(own) {
-        Some(own) => port(&link.src) == Some(own),
-        None => own.address() == link.src.address(),
-    })
-}
-
-fn port(locator: &Locator) -> Option<u16> {
-    locator.address().as_str().rsplit_once(':')?.1.parse().ok()
-}
-
-/// Checks whether the peer that this session dialed over these links is on the list, and removes it if
-/// dialing is left to the peer. Returns the peer if it is now unlisted.
-async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Unlisted> {
-    let endpoints = listed(runtime);
-    let to = dialed.iter().map(|link| link.dst.to_string()).collect::<Vec<_>>();
-    let reached = to.clone();
-    let unlisted = |endpoints, was_listed| {
-        Some(Unlisted { endpoints, was_listed, is_node: false, missed: 0, is_awake: false })
-    };
-    // This may block on name resolution.
-    let divide =
-        move || endpoints.into_iter().partition(|endpoint| endpoint::is_own_by_name(&reached, endpoint));
-    let (to_peer, others): (Vec<String>, Vec<String>) = tokio::task::spawn_blocking(divide).await.ok()?;
-    match (to_peer.is_empty(), leave_it) {
-        (true, _) => unlisted(to, false),
-        (false, false) => None,
-        (false, true) => {
-            set(runtime, ENDPOINTS, &json!(others));
-            unlisted(to_peer, true)
-        }
-    }
-}
-
-async fn apply(
-    runtime: &Runtime,
-    links: &TransportGuard,
-    unlisted: &mut HashMap<u128, Unlisted>,
-    change: Change,
-) {
-    match change {
-        Change::Add(endpoint) => {
-            links.retired().remove(&endpoint);
-            let endpoints = vec![endpoint];
-            let peer = Unlisted { endpoints, was_listed: true, is_node: true, missed: 0, is_awake: true };
-            dial_again(runtime, peer).await;
-        }
-        Change::Remove(endpoint) => {
-            unlisted.retain(|_, peer| !peer.endpoints.contains(&endpoint));
-            let mut others = listed(runtime);
-            others.retain(|other| *other != endpoint);
-            set(runtime, ENDPOINTS, &json!(others));
-            links.retired().insert(endpoint);
-        }
-    }
-}
-
-/// Makes zenoh dial a peer until it responds. The only way to trigger this is to start the runtime again,
-/// with a configuration that leaves it nothing else to do.
-async fn dial_again(runtime: &Runtime, Unlisted { endpoints, was_listed, .. }: Unlisted) {
-    tracing::info!(?endpoints, "dialing peer");
-    let before = runtime.config().lock().clone();
-    let nothing_else = [
-        ("listen/endpoints", json!([])),
-        ("scouting/multicast/enabled", json!(false)),
-        ("scouting/delay", json!(0)),
-        ("open/return_conditions/connect_scouted", json!(false)),
-        (ENDPOINTS, json!(endpoints)),
-    ];
-    for (key, value) in nothing_else {
-        set(runtime, key, &value);
-    }
-    // This does not wait for the peer.
-    let started = runtime.clone().start().await;
-    *runtime.config().lock() = before;
-    if was_listed {
-        set(runtime, ENDPOINTS, &json!([listed(runtime), endpoints].concat()));
-    }
-    if let Err(error) = started {
-        tracing::warn!(%error, "failed to dial a peer");
-    }
-}
-
-/// Returns the connect list, which the runtime reads when a link is lost.
-pub(crate) fn listed(runtime: &Runtime) -> Vec<String> {
-    let endpoints = runtime.config().lock().get_json(ENDPOINTS).unwrap_or_default();
-    serde_json::from_str(&endpoints).unwrap_or_default()
-}
-
-fn set(runtime: &Runtime, key: &str, value: &Value) {
-    let written = runtime.config().lock().insert_json5(key, &value.to_string());
-    written.expect("the value is valid for this key");
 }

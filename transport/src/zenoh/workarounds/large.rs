@@ -18,15 +18,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::bandwidth::time_for;
+use crate::bandwidth::{USUAL_BITS_PER_SECOND, time_for};
 use crate::session::Sample;
 use crate::unpoisoned::Unpoisoned;
 
 /// Minimum size of a large sample. Smaller samples fit in zenoh's own queue.
 const LARGE: usize = 256 << 10;
-/// Bandwidth that a receiver needs to get every one of many large samples; half of it is headroom for a busy
-/// machine.
-const USUAL_BITS_PER_SECOND: u64 = 50_000_000;
 /// Time for earlier samples to leave the queue.
 const PAUSE: Duration = Duration::from_millis(10);
 

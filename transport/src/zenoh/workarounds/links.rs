@@ -12,7 +12,7 @@
 //! a link to the transport that has the peer's id, without checking that the peer still has that transport.
 
 use std::any::Any;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -38,7 +38,6 @@ use zenoh_transport::{
 use super::follower::{Follower, Processes, is_same};
 use super::linger;
 use super::succession::{self, Succession, Tenure};
-use crate::endpoint;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
 
@@ -56,13 +55,6 @@ const LONGEST_HOLD: Duration = Duration::from_secs(3);
 /// The most recent transport with each peer, if still alive, and the time it was opened.
 type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
 
-/// The links of a transport that has just opened, or that gained another link right after opening.
-#[derive(Debug)]
-pub(crate) struct Opened {
-    pub(crate) peer: u128,
-    pub(crate) links: Vec<Link>,
-}
-
 /// Watches the links of every transport of a runtime.
 #[derive(Default)]
 pub(crate) struct TransportGuard {
@@ -71,9 +63,11 @@ pub(crate) struct TransportGuard {
     succession: Arc<Succession>,
     /// Accepted names in peer certificates. If empty, any name is accepted.
     certified: Arc<[String]>,
-    retired: Arc<Mutex<BTreeSet<String>>>,
-    /// Notified of the initial links of each transport.
-    opened: Option<UnboundedSender<Opened>>,
+    /// Receives the id of a peer or router for each initial link of its transport.
+    opened: Option<UnboundedSender<u128>>,
+    /// Notified when a transport with a peer or router gains a link or closes.
+    pub(crate) changed: Arc<Notify>,
+    greeting: OnceLock<Greeting>,
     /// The guards of other sessions in this process, whose transports close together with these, each with
     /// the kind of remote session that it connects to.
     followers: Arc<Followers>,
@@ -86,12 +80,13 @@ pub(crate) struct TransportGuard {
     pub(crate) new_router: OnceLock<Arc<Notify>>,
 }
 
+type Greeting = Box<dyn Fn(&TransportUnicast) + Send + Sync>;
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
 
 /// Returns the transport with the given peer, if it still has links.
 fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, Instant)> {
     let last = last.lock().unpoisoned();
-    let found = last.iter().find(|(peer, _)| number(peer) == id);
+    let found = last.get_key_value(&ZenohIdProto::try_from(id.to_le_bytes()).ok()?);
     let (peer, (transport, opened)) = found.filter(|(_, (transport, _))| transport.get_links().is_ok())?;
     Some((*peer, transport.clone(), *opened))
 }
@@ -114,12 +109,12 @@ pub(crate) async fn end(transport: &TransportUnicast) {
     }
 }
 
-fn number(peer: &ZenohIdProto) -> u128 {
+pub(crate) fn number(peer: &ZenohIdProto) -> u128 {
     u128::from_le_bytes(peer.to_le_bytes())
 }
 
 impl TransportGuard {
-    pub(crate) fn new(opened: Option<UnboundedSender<Opened>>, certified: Vec<String>) -> Self {
+    pub(crate) fn new(opened: Option<UnboundedSender<u128>>, certified: Vec<String>) -> Self {
         TransportGuard { opened, certified: certified.into(), ..TransportGuard::default() }
     }
 
@@ -143,10 +138,25 @@ impl TransportGuard {
         all.into_iter().filter(|(id, _)| !is_node(number(id))).map(|(_, found)| found).collect()
     }
 
-    /// Returns the endpoints that were removed from the connect list, and that zenoh may still be dialing. The
-    /// next link to each is rejected.
-    pub(crate) fn retired(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.retired.lock().unpoisoned()
+    /// Calls `greet` for each new transport, before zenoh sends anything over it.
+    pub(crate) fn greet_with(&self, greet: impl Fn(&TransportUnicast) + Send + Sync + 'static) {
+        self.greeting.get_or_init(|| Box::new(greet));
+    }
+
+    /// Waits while the last transport with a peer is closing, because a new one would be refused.
+    pub(crate) async fn await_release(&self, peer: ZenohIdProto) {
+        let began = Instant::now();
+        while self.succession.has_unreleased(peer)
+            && self.links_with(number(&peer)).is_empty()
+            && began.elapsed() < LONGEST_HOLD
+        {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Returns the open links with the given peer.
+    pub(crate) fn links_with(&self, id: u128) -> Vec<Link> {
+        standing(&self.last, id).and_then(|(_, transport, _)| transport.get_links().ok()).unwrap_or_default()
     }
 
     /// Returns whether there is a transport with the given peer.
@@ -240,6 +250,7 @@ impl TransportEventHandler for TransportGuard {
             let has_stale_requests = self.hold() && self.leader.get().is_some();
             tenure.refusal = has_stale_requests.then_some("requests have waited in it after a pause");
         }
+        self.greeting.get().inspect(|greet| greet(&transport));
         let watched = Watched {
             tenure,
             is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
@@ -248,7 +259,7 @@ impl TransportEventHandler for TransportGuard {
             last: self.last.clone(),
             followers: self.followers.clone(),
             certified: self.certified.clone(),
-            retired: self.retired.clone(),
+            changed: self.changed.clone(),
             tell: self.opened.clone(),
             peer: peer.zid.to_string(),
             transport: transport.clone(),
@@ -278,8 +289,8 @@ struct Watched {
     last: Arc<Last>,
     followers: Arc<Followers>,
     certified: Arc<[String]>,
-    retired: Arc<Mutex<BTreeSet<String>>>,
-    tell: Option<UnboundedSender<Opened>>,
+    changed: Arc<Notify>,
+    tell: Option<UnboundedSender<u128>>,
     peer: String,
     transport: TransportUnicast,
     opened: Instant,
@@ -301,14 +312,6 @@ impl Watched {
         let links = self.transport.get_links().ok()?;
         let stood = before.iter().any(|link| known.contains(link) && links.contains(link));
         stood.then_some(links)
-    }
-
-    /// Returns whether the link leads to a retired endpoint, and forgets that endpoint: zenoh has stopped dialing.
-    fn take_retired(&self, link: &Link) -> bool {
-        let (retired, remote) = (self.retired.lock().unpoisoned().clone(), [link.dst.to_string()]);
-        // This may block on name resolution, but only if the ports are equal.
-        let found = retired.iter().find(|endpoint| endpoint::is_own_by_name(&remote, endpoint));
-        found.is_some_and(|endpoint| self.retired.lock().unpoisoned().remove(endpoint))
     }
 
     fn lost(&self) -> MutexGuard<'_, Option<Link>> {
@@ -373,9 +376,6 @@ impl TransportPeerEventHandler for Watched {
         if let Some(reason) = self.tenure.refusal {
             return self.refuse(new, reason);
         }
-        if self.take_retired(&new) {
-            return self.refuse(new, "the endpoint no longer belongs to a peer");
-        }
         let name = new.auth_identifier.get_cert_common_name();
         // The relay has verified the certificates of its connections.
         let is_checked = self.certified.is_empty() || new.dst.protocol().as_str() == LOCAL_PROTOCOL;
@@ -388,8 +388,9 @@ impl TransportPeerEventHandler for Watched {
         // link and zenoh is about to close it.
         if !first && !in_time {
             self.refuse(new, "the peer dialed again");
-        } else if let (Some(tell), Ok(links)) = (&self.tell, self.transport.get_links()) {
-            let _ = tell.send(Opened { peer: self.id, links });
+        } else if let Some(tell) = self.tell.as_ref().filter(|_| self.is_supervised) {
+            let _ = tell.send(self.id);
+            self.changed.notify_waiters();
         }
     }
 
@@ -408,6 +409,9 @@ impl TransportPeerEventHandler for Watched {
             return;
         }
         self.closed.cancel();
+        if self.is_supervised {
+            self.changed.notify_waiters();
+        }
         let followers = self.followers.lock().unpoisoned().clone();
         for (peers, followers) in followers {
             for peer in generations(&followers.last, peers.of(self.id)) {

@@ -104,6 +104,11 @@ impl Succession {
         Tenure { succession: self.clone(), peer: peer.zid, number, refusal }
     }
 
+    /// Returns whether zenoh still holds a transport with the peer.
+    pub(super) fn has_unreleased(&self, peer: ZenohIdProto) -> bool {
+        self.peers.lock().unpoisoned().get(&peer).is_some_and(|known| !known.unreleased.is_empty())
+    }
+
     /// Waits for the predecessors to be released. Returns the reason if the transport cannot be used.
     fn await_predecessors(&self, peer: &TransportPeer, number: u64) -> Option<&'static str> {
         let has_predecessor = |peers: &mut HashMap<ZenohIdProto, Transports>| {
