@@ -159,7 +159,12 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 _ => {}
             }
             let is_one = takes_one_rid(&command);
-            let client = session::open(&common).await?;
+            let client = match command {
+                Command::Status(_) | Command::Cluster(Cluster::Status(_)) => {
+                    session::observe(&common).await?
+                }
+                _ => session::open(&common).await?,
+            };
             let done = tokio::select! {
                 done = ask(&client, &common, command) => done,
                 never = session::report_wrong_root(&client, &common) => match never {},

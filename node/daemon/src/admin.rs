@@ -133,6 +133,10 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         }
         (["cluster"], Some(op)) => Err(request::unknown_op(op, "status, finalize, losses or dismiss")),
         (["collections" | "nodes" | "fleet"], Some(op)) => Err(request::unknown_op(op, "list")),
+        (["shards", collection, _], _) if admin.member.awaits_collection(collection) => Err(Refusal::new(
+            Code::Unavailable,
+            format!("collection {collection:?} has not been created yet"),
+        )),
         (["shards", collection, partition], _) => {
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))
         }

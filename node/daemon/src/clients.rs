@@ -8,4 +8,5 @@ pub(crate) mod port;
 pub(crate) mod reach;
 pub(crate) mod reload_schedule;
 pub(crate) mod request;
+pub(crate) mod watchdog;
 pub(crate) mod yaml_limits;

@@ -18,10 +18,12 @@ pub use odgm_storage::log::SyncPolicy;
 pub use odgm_storage::snapshot::Compression;
 use serde::{Deserialize, Serialize};
 
+use self::client_port::ZenohSection;
 use self::storage::StorageSection;
 
 pub(crate) mod access;
 mod check;
+mod client_port;
 mod convert;
 mod document;
 mod endpoints;
@@ -47,6 +49,7 @@ mod unusable_ports;
 
 pub(crate) use access::AccessSection;
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
+pub use client_port::{ClientPortOptions, WithoutMajority};
 pub use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
@@ -116,6 +119,8 @@ pub struct Configuration {
     pub memory_bytes: Size,
     /// The endpoints that need no login. They require `access`, and are written inside it in YAML.
     pub fixed_roles: FixedRoles,
+    /// How the client port treats its connections. In YAML, these keys are written inside `zenoh`.
+    pub client_port: ClientPortOptions,
 }
 
 impl Default for Configuration {
@@ -139,6 +144,7 @@ impl Default for Configuration {
             salvage: Salvage::Manual,
             memory_bytes: Size(0),
             fixed_roles: FixedRoles::default(),
+            client_port: ClientPortOptions::default(),
         }
     }
 }
@@ -190,7 +196,7 @@ impl Configuration {
 struct Written {
     node: NodeOptions,
     cluster: ClusterSection,
-    zenoh: ZenohOptions,
+    zenoh: ZenohSection,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
     access: Option<AccessSection>,
     http: HttpSection,
@@ -234,7 +240,9 @@ impl From<Configuration> for Written {
             partition_by: _,
             salvage,
             memory_bytes,
+            client_port,
         } = config;
+        let zenoh = ZenohSection::of(zenoh, client_port);
         let storage = StorageSection::of(storage, salvage, memory_bytes);
         Written {
             node,
@@ -269,6 +277,7 @@ impl From<Written> for Configuration {
             sync,
             mirror,
         } = written;
+        let (zenoh, client_port) = zenoh.into_parts();
         let (storage, salvage, memory_bytes) = storage.into_parts();
         let (access, fixed_roles) = access.map(AccessSection::into_parts).unzip();
         let capturing = collections.iter().filter(|it| !it.capture.is_empty());
@@ -297,6 +306,7 @@ impl From<Written> for Configuration {
             salvage,
             memory_bytes,
             fixed_roles: fixed_roles.unwrap_or_default(),
+            client_port,
         }
     }
 }

@@ -143,7 +143,12 @@ impl Fleet {
         let payload = query.payload.as_deref().unwrap_or_default();
         let record = Record::parse(path, payload, unix_ms(CoreRuntime::wall_clock()))?;
         if !self.member.records().collections.keys().any(|name| name.as_str() == record.collection) {
-            return Err(Refusal::new(Code::NoCollection, format!("no collection {:?}", record.collection)));
+            let code = if self.member.awaits_collection(&record.collection) {
+                Code::Unavailable
+            } else {
+                Code::NoCollection
+            };
+            return Err(Refusal::new(code, format!("no collection {:?}", record.collection)));
         }
         if self.with(|register| register.insert(record, self.member.now()))?? {
             self.added.notify_one();

@@ -8,6 +8,7 @@ pub mod availability;
 pub(crate) mod changes;
 pub(crate) mod checks;
 pub(crate) mod gauges;
+mod isolation;
 pub(crate) mod outages;
 pub(crate) mod queries;
 pub(crate) mod readiness_log;

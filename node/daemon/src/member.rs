@@ -81,6 +81,11 @@ impl Member {
         self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
     }
 
+    /// Returns whether a collection is configured, and has yet to be created.
+    pub(crate) fn awaits_collection(&self, name: &str) -> bool {
+        self.records().lacking(&self.config.collections).any(|spec| spec.name == name)
+    }
+
     /// Returns the program that this node reports. The node holds back an upgrade itself, because a leader of an
     /// earlier version records the report unchanged.
     pub(crate) fn program(&self) -> Program {

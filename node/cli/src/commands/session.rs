@@ -87,10 +87,16 @@ pub(super) fn login(common: &Common) -> Result<Login, Failure> {
 
 /// Connects to the first endpoint that responds.
 pub(super) async fn open(common: &Common) -> Result<GridClient, Failure> {
-    let options = SessionOptions {
-        connect_timeout: Some(common.timeout),
-        ..SessionOptions::client(common.connect.clone()).login(&login(common)?)
-    };
+    open_with(common, SessionOptions::client(common.connect.clone())).await
+}
+
+/// Like [`open`], but also connects to a node that turns its clients away.
+pub(super) async fn observe(common: &Common) -> Result<GridClient, Failure> {
+    open_with(common, SessionOptions::client(common.connect.clone()).observing()).await
+}
+
+async fn open_with(common: &Common, options: SessionOptions) -> Result<GridClient, Failure> {
+    let options = SessionOptions { connect_timeout: Some(common.timeout), ..options.login(&login(common)?) };
     let client = ClientOptions { deadline: common.timeout, ..ClientOptions::under(&common.root)? };
     options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
     match opened(common, &options, client).await {
@@ -108,7 +114,7 @@ pub(super) async fn open(common: &Common) -> Result<GridClient, Failure> {
         Err(odgm_transport::Error::Session(said)) if listens(&common.connect).await == Some(true) => {
             let said = format!(
                 "{said} The port is open but accepts no session: it may belong to another program or \
-                 protocol, or to a node that has reached its session limit"
+                 protocol, or to a node that has reached its session limit or lacks a majority"
             );
             Err(Failure::Unreachable(odgm_transport::Error::Session(said)))
         }

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use odgm_shard_server::containment::{contain, guarded};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
+use odgm_transport::relay::Gateway;
 use odgm_transport::session::{
     Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
     Replies, Sample, SampleHandler, SourcedHandler,
@@ -37,6 +38,8 @@ pub(crate) use self::refusing::refuse;
 pub(crate) struct ClientEndpoint {
     listener: RwLock<Listener>,
     dialer: Option<Arc<dyn Session>>,
+    /// The relay in front of the listener, if it has one.
+    gateway: OnceLock<Weak<Gateway>>,
     /// Locked before `listener`.
     declared: Mutex<Vec<Weak<dyn Redeclare>>>,
     /// The endpoints on which the listener is bound.
@@ -78,6 +81,7 @@ impl ClientEndpoint {
         Arc::new(ClientEndpoint {
             listener: RwLock::new(Listener::Open(listener)),
             dialer,
+            gateway: OnceLock::new(),
             declared: Mutex::default(),
             locators: Mutex::default(),
             delegated: Mutex::default(),
@@ -91,6 +95,14 @@ impl ClientEndpoint {
     /// Returns the dialer. Calls and liveliness watches on this endpoint use it only for advanced publishers.
     pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
         self.dialer.clone()
+    }
+
+    pub(crate) fn gateway(&self) -> Option<Arc<Gateway>> {
+        self.gateway.get()?.upgrade()
+    }
+
+    pub(crate) fn set_gateway(&self, gateway: Option<&Arc<Gateway>>) {
+        self.gateway.get_or_init(|| gateway.map(Arc::downgrade).unwrap_or_default());
     }
 
     pub(crate) fn locators(&self) -> Vec<String> {
@@ -168,7 +180,13 @@ impl ClientEndpoint {
             return;
         }
         let this = self.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.finish(Listener::Left)).await {
+        let close = move || {
+            let closed = this.finish(Listener::Left);
+            // The refusing session needs its ports.
+            this.gateway().inspect(|gateway| gateway.close());
+            closed
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(close).await {
             tracing::warn!(%error, "failed to close the client session");
         }
         if options.listen.is_empty() {

@@ -6,7 +6,7 @@ pub(crate) mod discovery;
 mod endpoints;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -27,7 +27,7 @@ use crate::clients::access::{Access, CapturedKeys, Guard};
 use crate::clients::access_status::{AccessReport, AccessStatus};
 use crate::clients::endpoint::ClientEndpoint;
 use crate::clients::reload_schedule::ReloadSchedule;
-use crate::config::{Configuration, ReloadedAccess};
+use crate::config::{Configuration, MemoryLimit, ReloadedAccess};
 use crate::process::open_files;
 
 /// Routers that connect within this time share one repetition of the queryables.
@@ -59,7 +59,9 @@ struct Opener {
     /// The session between the nodes.
     nodes: Arc<ZenohSession>,
     files: open_files::Shares,
-    gateway: Option<Gateway>,
+    gateway: Option<Arc<Gateway>>,
+    /// The session that was opened last.
+    latest: Mutex<Weak<ZenohSession>>,
     /// The captured keys that the rules of the next session cover.
     captured: Mutex<CapturedKeys>,
     new_router: Arc<Notify>,
@@ -88,19 +90,21 @@ impl ClientPort {
             nodes,
             files: Default::default(),
             gateway: None,
+            latest: Mutex::default(),
             captured,
             new_router: Arc::default(),
         };
         let options = opener.options(&credentials);
         let is_relayed = !config.fixed_roles.listeners.is_empty()
-            || options.unrelayed_endpoints().0.len() < options.listen.len();
+            || options.unrelayed_listeners(config.relays_tcp()).len() < options.listen.len();
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
-        let gateway = match credentials.access {
-            Some(_) => Gateway::open(&options).await.map(Some),
-            None => Gateway::bind(&options).await,
-        };
-        opener.gateway = gateway.context("failed to open the client session (zenoh.listen)")?;
+        if is_relayed || credentials.access.is_some() || options.mode == Mode::Router {
+            let backlog_bytes = config.backlog_budget(MemoryLimit::of_this_process().as_ref());
+            let gateway = Gateway::protecting(&options, backlog_bytes, config.relays_tcp()).await;
+            opener.gateway =
+                Some(Arc::new(gateway.context("failed to open the client session (zenoh.listen)")?));
+        }
         let mut endpoints = Endpoints::default();
         let problems = opener.apply(&mut endpoints, &credentials).await;
         anyhow::ensure!(problems.is_empty(), problems.join("; "));
@@ -111,7 +115,9 @@ impl ClientPort {
         let dialer = opener.open_dialer(&credentials).await?;
         let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
         endpoint.set_delegated(credentials.delegated_collections());
+        endpoint.set_gateway(opener.gateway.as_ref());
         endpoint.set_locators(opener.attach(&opened));
+        opened.session.await_peers().await;
         let access = watch::Sender::new(credentials.access.clone());
         let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
         let endpoints = tokio::sync::Mutex::new(endpoints);
@@ -133,6 +139,11 @@ impl ClientPort {
 
     pub(crate) fn endpoint(&self) -> Arc<ClientEndpoint> {
         self.endpoint.clone()
+    }
+
+    /// Returns the zenoh sessions that serve clients. Never waits for one of them.
+    pub(crate) fn sessions(&self) -> Vec<Arc<ZenohSession>> {
+        self.opener.latest.lock().unpoisoned().upgrade().into_iter().chain(self.dialer.clone()).collect()
     }
 
     /// Sets the client ports of other nodes to which this node connects, and reconnects whenever a connection is
@@ -162,7 +173,7 @@ impl ClientPort {
 
     /// Closes the ports of the gateway, after the session has closed. Blocks for less than a second.
     pub(crate) fn close(&self) {
-        self.opener.gateway.iter().for_each(Gateway::close);
+        self.opener.gateway.iter().for_each(|gateway| gateway.close());
     }
 
     /// Applies changes to the settings returned by `load`, and to the files that they reference. Never
@@ -231,7 +242,7 @@ impl ClientPort {
     }
 
     fn report(&self, credentials: &Credentials, problems: Vec<String>) -> AccessReport {
-        let failures = self.opener.gateway.as_ref().map(Gateway::failures).unwrap_or_default();
+        let failures = self.opener.gateway.as_deref().map(Gateway::failures).unwrap_or_default();
         AccessReport { problems, certificate_expires: credentials.tls.expires(), failures }
     }
 
@@ -274,7 +285,7 @@ impl ClientPort {
         changed: &str,
         status: &AccessStatus,
     ) {
-        self.opener.gateway.iter().for_each(Gateway::detach);
+        self.opener.gateway.iter().for_each(|gateway| gateway.detach());
         let session = self.endpoint.clone();
         if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
             // The node is shutting down, or has left the client network.
@@ -322,7 +333,7 @@ impl Opener {
     /// Returns the gateway, if it dials the other nodes in place of a second session.
     fn gateway_to_nodes(&self) -> Option<&Gateway> {
         self.gateway
-            .as_ref()
+            .as_deref()
             .filter(|_| self.config.access.is_some() && self.config.client_session().mode == Mode::Router)
     }
 
@@ -346,7 +357,8 @@ impl Opener {
         let access = credentials.access.as_ref();
         let captured = self.captured.lock().unpoisoned().clone();
         let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
-        let session = ZenohSession::open_detached(&options, "client").await?;
+        let session = ZenohSession::open_behind(self.gateway.as_deref(), &options, "client").await?;
+        *self.latest.lock().unpoisoned() = Arc::downgrade(&session);
         session.notify_of_routers(self.new_router.clone());
         match access {
             Some(_) if self.gateway_to_nodes().is_none() => self.nodes.lead_both(&session, None),

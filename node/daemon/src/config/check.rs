@@ -10,14 +10,16 @@ use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::Keys;
 use odgm_shard_server::cluster::capture;
 use odgm_transport::node_identity::NodeIdentity;
+use odgm_transport::options::SessionOptions;
 
 use super::convert::ORDINAL;
 use super::endpoints::{MUTUAL_TLS, is_encrypted, is_endpoint, is_loopback, mutual_tls_slip};
 use super::error::Fault;
+use super::memory::BACKLOG;
 use super::provenance::Provenance;
 use super::{
     Compression, ConfigErrors, Configuration, DataBackend, FixedRoles, LogBackend, Period, Size,
-    SnapshotBackend, ZenohMode,
+    SnapshotBackend, WithoutMajority, ZenohMode,
 };
 
 struct Faults(Vec<Fault>);
@@ -81,6 +83,7 @@ impl Configuration {
         let mut faults = Faults(Vec::new());
         self.check_identity(&mut faults);
         self.check_network(&mut faults);
+        self.check_client_port(&mut faults);
         self.check_http(&mut faults);
         self.check_storage(&mut faults);
         self.check_limits(&mut faults);
@@ -129,6 +132,30 @@ impl Configuration {
                 ),
             );
         }
+    }
+
+    fn check_client_port(&self, faults: &mut Faults) {
+        if (Size(1)..BACKLOG.0).contains(&self.client_port.backlog_bytes) {
+            faults.add("zenoh.backlog_bytes", format!("must be 0, or at least {}", BACKLOG.0));
+        }
+        if self.client_port.without_majority == WithoutMajority::Close
+            && self.expects_peers()
+            && let Some(endpoint) = self.relayed_session().unrelayed_listeners(self.relays_tcp()).first()
+        {
+            let endpoint = endpoint.split('#').next().unwrap_or_default();
+            faults.add(
+                "zenoh.without_majority",
+                format!("close requires the relay, which does not serve {endpoint}: see \"The relay\" in the network guide"),
+            );
+        }
+    }
+
+    /// Returns the options from which the relay chooses its endpoints.
+    fn relayed_session(&self) -> SessionOptions {
+        let mut session = self.client_session();
+        // Any identity will do: it only signals that access control is enabled.
+        session.identities.extend(self.access.as_ref().map(|_| NodeIdentity::derive(b"")));
+        session
     }
 
     fn check_network(&self, faults: &mut Faults) {
@@ -244,9 +271,7 @@ impl Configuration {
 
     /// Returns a warning for the first TLS endpoint that bypasses the relay.
     fn tls_link(&self) -> Option<String> {
-        let mut session = self.client_session();
-        // Any identity will do: it only signals that access control is enabled.
-        session.identities.extend(self.access.as_ref().map(|_| NodeIdentity::derive(b"")));
+        let session = self.relayed_session();
         let (listen, connect) = session.unrelayed_endpoints();
         let endpoint = listen.into_iter().chain(connect).find(|endpoint| endpoint.starts_with("tls/"))?;
         Some(format!(

@@ -45,6 +45,11 @@ impl Configuration {
         }
     }
 
+    /// Returns whether the relay serves plain TCP even in `peer` mode without access control.
+    pub(crate) fn relays_tcp(&self) -> bool {
+        self.client_port.relay_tcp.unwrap_or_else(|| self.expects_peers() || !self.zenoh.connect.is_empty())
+    }
+
     /// Returns `zenoh.config` in the form in which it is read.
     pub(crate) fn zenoh_settings(&self) -> ZenohSettings {
         ZenohSettings::new(&self.zenoh.config)

@@ -15,6 +15,8 @@ use super::{Configuration, DataBackend, Size};
 const REST: Size = Size::mib(128);
 /// Lower and upper bounds on the maximum size of a client message.
 const MESSAGE: (Size, Size) = (Size::mib(16), Size::mib(64));
+/// Lower and upper bounds on the default of `zenoh.backlog_bytes`. The largest value must fit.
+pub(super) const BACKLOG: (Size, Size) = (Size::mib(16), Size::mib(128));
 /// Memory per replica, used to limit the number of replicas. An idle replica uses a third of this.
 const REPLICA_BYTES: u64 = 2 << 20;
 /// Memory for each HTTP request of one kind, used to limit their number. An idle one uses a tenth of this.
@@ -153,6 +155,17 @@ impl Configuration {
         }
     }
 
+    /// Returns the budget of the backlogs of slow clients.
+    pub(crate) fn backlog_budget(&self, limit: Option<&MemoryLimit>) -> usize {
+        let budget = match self.client_port.backlog_bytes {
+            Size(0) => {
+                limit.map_or(BACKLOG.1, |limit| Size(limit.bytes.bytes() / 8).clamp(BACKLOG.0, BACKLOG.1))
+            }
+            given => given,
+        };
+        budget.bytes().try_into().unwrap_or(usize::MAX)
+    }
+
     /// Returns the budgets, and their sum with the overhead.
     fn budgets(&self) -> (Vec<(&'static str, Size)>, Size) {
         let (data, log) = (&self.storage.data, &self.storage.log);
@@ -167,9 +180,11 @@ impl Configuration {
             ]),
             DataBackend::Memory => budgets.push(("storage.data.max_bytes", data.max_bytes)),
         }
-        if self.memory_bytes != Size(0) {
-            budgets.push(("storage.memory_bytes", self.memory_bytes));
-        }
+        let optional = [
+            ("storage.memory_bytes", self.memory_bytes),
+            ("zenoh.backlog_bytes", self.client_port.backlog_bytes),
+        ];
+        budgets.extend(optional.into_iter().filter(|(_, budget)| *budget != Size(0)));
         let sum =
             budgets.iter().fold(REST, |sum, (_, budget)| Size(sum.bytes().saturating_add(budget.bytes())));
         (budgets, sum)

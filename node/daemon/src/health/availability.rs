@@ -1,7 +1,7 @@
 //! The availability of the cluster as seen by this node: absent nodes and unserved shards.
 //!
-//! Computed from local state alone, so it is known without a majority. It does not affect readiness: a node without a
-//! majority still serves reads at the nearest replica, and restarting it does not help.
+//! Computed from local state alone, so it is known without a majority. By default it does not affect readiness: a node
+//! without a majority still serves reads at the nearest replica, and restarting it does not help.
 
 use std::collections::BTreeSet;
 

@@ -47,6 +47,8 @@ pub(crate) fn checks(node: &NodeSnapshot) -> Vec<Check> {
     checks.extend(restore_status::failure(&node.recovery).map(|failure| check("restore", [failure])));
     let removed = "this node was removed and will exit once its replicas have moved";
     checks.push(check("membership", node.was_removed.then(|| removed.to_owned())));
+    let isolated = "this node reaches no majority, and turns its clients away (zenoh.without_majority)";
+    checks.extend(node.is_isolated.then(|| check("majority", [isolated.to_owned()])));
     // A node that stays on a network shared with another cluster is ready, but reports the other cluster.
     let name = match node.clients_closed.is_some() || node.other_clusters.is_empty() {
         true => "clients",

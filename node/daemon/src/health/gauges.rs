@@ -57,6 +57,10 @@ impl Gauges {
 fn set_from_memory(context: &NodeContext) {
     let (view, resources) = (ClusterView::of(NodeSnapshot::take(context)), own::resources(context));
     let (node, availability, problems) = (&view.node, &view.availability, view.problems());
+    let relay = context.clients.gateway().map(|gateway| gateway.stats()).unwrap_or_default();
+    gauge!("odgm_client_backlog_bytes").set(relay.backlog_bytes as f64);
+    metrics::counter!("odgm_slow_clients_total").absolute(relay.slow_clients);
+    metrics::counter!("odgm_renewed_connections_total").absolute(relay.renewals);
     gauge!("odgm_ready").set(u8::from(view.reasons.is_empty()));
     gauge!("odgm_upgrade_pending").set(u8::from(formats::pending(&node.records).is_some()));
     let outages = problems.iter().filter(|problem| problem.is_outage).count();

@@ -97,6 +97,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) visible_to_clients: BTreeSet<String>,
     /// Why the client session has left its network.
     pub(crate) clients_closed: Option<String>,
+    /// Whether the node turns its clients away for lack of a majority.
+    pub(crate) is_isolated: bool,
     pub(crate) other_clusters: Vec<OtherCluster>,
     pub(crate) access_problems: Vec<String>,
     pub(crate) writes: Arc<BTreeMap<CollectionName, Writes>>,
@@ -183,6 +185,7 @@ impl NodeSnapshot {
             reports: context.member.liveness.statuses(),
             visible_to_clients: context.client_reach.visible(),
             clients_closed: context.clients.closed().map(str::to_owned),
+            is_isolated: context.clients.gateway().is_some_and(|gateway| gateway.turns_clients_away()),
             other_clusters: context.survey.known.met(now),
             access_problems: context.access.problems(),
             writes: context.activity.writes.lock().unpoisoned().summary.clone(),

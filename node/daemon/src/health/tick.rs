@@ -15,8 +15,10 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::uptime;
 
 use super::changes::Changes;
+use super::isolation::Isolation;
 use super::outages::OutageLog;
 use super::readiness_log::ReadinessLog;
+use crate::config::WithoutMajority;
 use crate::context::NodeContext;
 use crate::disk::storage_health;
 use crate::health::checks;
@@ -48,6 +50,7 @@ pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>
         let readiness = tick.check_readiness(&node);
         if is_announced.load(Ordering::Relaxed) {
             if let Some(availability) = tick.outages.update(&node) {
+                tick.check_majority(&context, availability.lacks_majority(), node.now);
                 let changes = tick.changes.observe(&node, &availability);
                 context.activity.timeline.lock().unpoisoned().record(node.now, changes);
             }
@@ -82,6 +85,7 @@ struct Tick {
     storage: Health,
     readiness: ReadinessLog,
     outages: OutageLog,
+    isolation: Isolation,
     changes: Changes,
     /// The last term in which this node led each Raft group.
     led: BTreeMap<GroupId, u64>,
@@ -95,6 +99,14 @@ impl Tick {
         }
         if let Some(failure) = storage_failure(node) {
             context.member.fail(failure);
+        }
+    }
+
+    fn check_majority(&mut self, context: &NodeContext, lacks_majority: bool, now: Duration) {
+        if context.member.config.client_port.without_majority == WithoutMajority::Close
+            && let Some(gateway) = context.clients.gateway()
+        {
+            gateway.turn_clients_away(self.isolation.observe(lacks_majority, now));
         }
     }
 

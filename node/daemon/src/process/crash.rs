@@ -5,18 +5,23 @@
 //! alive, with links that cannot send and shards that do not respond. A restart recovers fully, because all
 //! acknowledged writes are on disk.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use odgm_storage::unwind;
 
 /// A thread of a node panicked, which indicates a bug (EX_SOFTWARE).
 pub const FAULT: u8 = 70;
 
+static MAY_EXIT: AtomicBool = AtomicBool::new(false);
+
 /// Installs a panic hook that prints and logs a panic in any thread, then exits with [`FAULT`]. A panic
 /// that affects only one request is printed, and that request is refused; this requires `panic = "unwind"`,
-/// which is cargo's default.
+/// which is cargo's default. The process then also exits if its client session stops answering.
 ///
 /// `odgm start` calls this. A program that embeds a node should also call it, unless it detects panics and
 /// restarts on its own.
 pub fn end_on_panic() {
+    MAY_EXIT.store(true, Ordering::Relaxed);
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
@@ -25,9 +30,16 @@ pub fn end_on_panic() {
         }
         let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
         tracing::error!(thread, code = FAULT, "internal error: a thread panicked; the node is exiting");
+        exit_if_allowed();
+    }));
+}
+
+/// Exits with [`FAULT`] if the program has called [`end_on_panic`].
+pub(crate) fn exit_if_allowed() {
+    if MAY_EXIT.load(Ordering::Relaxed) {
         super::telemetry::flush_log();
         std::process::exit(FAULT.into());
-    }));
+    }
 }
 
 #[cfg(test)]

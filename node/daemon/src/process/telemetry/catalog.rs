@@ -183,6 +183,13 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         "",
         "Replicas on this node that have failed or cannot be read, and are not rebuilt yet",
     ),
+    ("odgm_client_backlog_bytes", "", "The part of `zenoh.backlog_bytes` that slow clients use"),
+    ("odgm_slow_clients_total", "", "Clients that were disconnected because that budget was used up"),
+    (
+        "odgm_renewed_connections_total",
+        "",
+        "Connections of the client port that were closed to free the ids of their keys",
+    ),
     (
         "odgm_silent_links_total",
         "",

@@ -9,8 +9,9 @@ use serde_json::Value;
 use super::page::{check, root};
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 19] = [
+const SOURCES: [&str; 20] = [
     "node/daemon/src/config.rs",
+    "node/daemon/src/config/client_port.rs",
     "node/daemon/src/config/http.rs",
     "node/daemon/src/config/storage.rs",
     "node/daemon/src/config/stored_files.rs",
@@ -132,12 +133,15 @@ fn the_configuration_page_matches_the_doc_comments() {
     }
     // These are written inside other sections.
     types.get_mut("Configuration").unwrap().retain(|section| {
-        !["captures", "collection_storage", "partition_by", "fixed_roles"].contains(&&*section.name)
+        !["captures", "collection_storage", "partition_by", "fixed_roles", "client_port"]
+            .contains(&&*section.name)
     });
     let sections = types.get_mut("Configuration").unwrap();
     let of_storage: Vec<_> =
         sections.extract_if(.., |key| ["salvage", "memory_bytes"].contains(&&*key.name)).collect();
     types.get_mut("StorageOptions").unwrap().extend(of_storage);
+    let of_zenoh = types.remove("ClientPortOptions").unwrap();
+    types.get_mut("ZenohOptions").unwrap().extend(of_zenoh);
     let of_access = types.remove("FixedRoles").unwrap();
     types.get_mut("AccessOptions").unwrap().extend(of_access);
     let further =
