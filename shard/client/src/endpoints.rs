@@ -11,6 +11,6 @@ mod probe;
 mod session;
 
 pub(crate) use self::exchange::Exchange;
-pub(crate) use self::monitor::open;
+pub(crate) use self::monitor::{may_be_service, open};
 pub(crate) use self::pending::Pending;
 pub(crate) use self::session::MovingSession;

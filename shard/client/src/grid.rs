@@ -107,6 +107,10 @@ impl GridClient {
     /// # Errors
     /// As [`ZenohSession::open`].
     pub async fn open(session: &SessionOptions, options: ClientOptions) -> odgm_transport::Result<Self> {
+        if endpoints::may_be_service(session) {
+            let moving = endpoints::open(session, options.keys.root()).await?;
+            return Ok(GridClient { moving: Some(moving.clone()), ..GridClient::new(moving, options) });
+        }
         if session.connect.len() <= 1 {
             return Ok(GridClient::new(ZenohSession::open(session, "client").await?, options));
         }

@@ -23,11 +23,12 @@ public:
     static Grid connect(const std::string& endpoints, const GridOptions& options = {}) {
         detail::check_not_forked();
         check(options);
-        const detail::Opener opener(endpoints, options);
+        detail::Opener opener(endpoints, options);
         Threads threads(new detail::Threads);
         const auto stopped = threads->stopped();
         const auto first = detail::dial_first(*threads, opener, options);
         Grid grid(first.second, options, std::move(threads));
+        opener.repeat_service();
         if (opener.size() == 1) return grid;
         auto* connection = grid.connection_.get();
         connection->channel.start_monitoring();

@@ -8,6 +8,7 @@
 #endif
 
 #include <cstdio>
+#include <cstdlib>
 #include <filesystem>
 
 #include "encode.hpp"
@@ -66,6 +67,14 @@ public:
         // Nodes take the roles of this user from the certificate. A node without access control accepts no login.
         if (!options.cert.empty()) configs_.push_back(with_login(config, "certificate", "certificate"));
         configs_.push_back(config);
+    }
+
+    /// In Kubernetes, each connection to a single endpoint may reach another node, so the client chooses among several.
+    void repeat_service() {
+        constexpr std::size_t connections = 5;
+        // NOLINTNEXTLINE(concurrency-mt-unsafe): the library never changes the environment.
+        if (endpoints_.size() > 1 || std::getenv("KUBERNETES_SERVICE_HOST") == nullptr) return;
+        endpoints_.resize(connections, std::string(endpoints_.front()));
     }
 
     std::size_t size() const { return endpoints_.size(); }

@@ -81,8 +81,9 @@ def connect(
 
 
 def _dial(endpoints: list[str], settings: Mapping[str, Any], root: str, timeout: float) -> Channel:
+    is_one_node = len(endpoints) == 1 and "KUBERNETES_SERVICE_HOST" not in os.environ
     # A peer connects to all its endpoints, and a session with a fixed id cannot be opened twice.
-    if len(endpoints) == 1 or settings.get("mode", "client") != "client" or "id" in settings:
+    if is_one_node or settings.get("mode", "client") != "client" or "id" in settings:
         return Channel(_session.open_session(endpoints, settings, timeout), owned=True)
     return open_channel(lambda to: _session.open_session(to, settings, timeout), endpoints, root)
 

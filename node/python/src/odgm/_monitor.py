@@ -24,12 +24,14 @@ _TICK, _IDLE_TICK = 0.025, 0.15
 _WATCH_PROBE_INTERVAL = 3.0
 """Interval of the one probe that all watches of a channel share."""
 _MAX_CHECKS = 64
+_SERVICE_CONNECTIONS = 5
+"""The connections among which a client with one endpoint chooses. At a Service, each may reach another node."""
 
 
 def open_channel(opener: Opener, endpoints: list[str], root: str) -> Channel:
     """Connects to the first endpoint that responds. The channel is monitored until it is closed or collected."""
     endpoint, session = first(opener, endpoints)
-    monitor = _Monitor(opener, endpoints, root, endpoint)
+    monitor = _Monitor(opener, endpoints * (_SERVICE_CONNECTIONS if len(endpoints) == 1 else 1), root, endpoint)
     channel = Channel(session, owned=True, open_lasting=monitor.open_lasting)
     reference = weakref.ref(channel)
     in_background("failover", lambda: monitor.run(reference))

@@ -87,6 +87,9 @@ impl Dial {
 /// Returns the first endpoint that accepts a session, with that session.
 pub(super) async fn first(options: &SessionOptions) -> Result<(usize, Arc<Connection>)> {
     let (started, count) = (Instant::now(), options.connect.len());
+    if count == 1 {
+        return Ok((0, Arc::new(Connection(ZenohSession::open(options, "client").await?))));
+    }
     let mut timeout = options.connect_timeout.unwrap_or(ATTEMPT);
     let (stagger, mut dials) = (STAGGER.min(timeout / count as u32), Vec::new());
     loop {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use odgm_storage_base::unpoisoned::Unpoisoned;
-use odgm_transport::options::SessionOptions;
+use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::redact::without_private_keys;
 use odgm_transport::session::Call;
 use odgm_transport::timer::BoxFuture;
@@ -23,6 +23,15 @@ use crate::failover::{CHECK_TIMEOUT, Check, Failover, OVERDUE, PROBE_INTERVAL, S
 const TICK: Duration = Duration::from_millis(25);
 /// Maximum number of partitions that are checked at a time.
 const MAX_CHECKS: usize = 64;
+/// The connections among which a client of a Service chooses, including its own.
+const SERVICE_CONNECTIONS: usize = 5;
+
+/// Returns whether a client runs in Kubernetes with one endpoint, at which each connection may reach another node.
+pub(crate) fn may_be_service(options: &SessionOptions) -> bool {
+    (options.mode, options.connect.len()) == (Mode::Client, 1)
+        && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+        && options.settings().get("id").is_none()
+}
 
 /// Connects to the first endpoint that responds. The session is monitored until it is closed or dropped.
 #[inline(never)]
@@ -34,9 +43,13 @@ pub(crate) fn open<'a>(
         options.validate()?;
         let (endpoint, connection) = dial::first(options).await?;
         let session = Arc::new(MovingSession::new(connection));
+        let connect = match options.connect.as_slice() {
+            [service] => vec![service.clone(); SERVICE_CONNECTIONS],
+            several => several.to_vec(),
+        };
         let monitor = Monitor {
             session: Arc::downgrade(&session),
-            options: options.clone(),
+            options: SessionOptions { connect, ..options.clone() },
             root: root.to_owned(),
             started: Instant::now(),
             failover: Mutex::new(Failover::new(endpoint)),
