@@ -23,7 +23,7 @@ pub enum Plane {
 #[derive(Debug)]
 pub struct Wires {
     ways: BTreeMap<(usize, usize), Way>,
-    proxies: Vec<(Plane, TcpProxy)>,
+    proxies: Vec<(Plane, [usize; 2], TcpProxy)>,
 }
 
 impl Wires {
@@ -47,7 +47,7 @@ impl Wires {
                 };
                 let proxy = TcpProxy::over(port.endpoint(), there, back);
                 endpoints.push(proxy.endpoint().to_owned());
-                proxies.push((plane, proxy));
+                proxies.push((plane, [from, to], proxy));
             }
             let endpoints = endpoints.join(", ");
             match plane {
@@ -78,6 +78,12 @@ impl Wires {
         self.ways.iter().filter(|(pair, _)| is_cut(pair)).for_each(|(_, way)| way.close());
     }
 
+    /// Returns the ports of the wires to and from a node.
+    pub fn ports_of(&self, node: usize) -> impl Iterator<Item = u16> {
+        let own = self.proxies.iter().filter(move |(_, ends, _)| ends.contains(&node));
+        own.filter_map(|(.., proxy)| proxy.endpoint().rsplit_once(':')?.1.parse().ok())
+    }
+
     /// Lets all traffic pass again.
     pub fn restore(&self) {
         self.ways.values().for_each(Way::restore);
@@ -85,6 +91,6 @@ impl Wires {
 
     /// Returns the bytes transferred on a plane, in both directions.
     pub fn bytes(&self, plane: Plane) -> u64 {
-        self.proxies.iter().filter(|(of, _)| *of == plane).map(|(_, proxy)| proxy.bytes()).sum()
+        self.proxies.iter().filter(|(of, ..)| *of == plane).map(|(.., proxy)| proxy.bytes()).sum()
     }
 }

@@ -211,6 +211,10 @@ class Proxy:
         self._is_cut = False
         self._flows = threading.Event()
         self._flows.set()
+        self._replies_flow = threading.Event()
+        self._replies_flow.set()
+        self.next_nodes: list[Listener] = []
+        """Where the next connections lead instead, as at a load balancer."""
         self.withholds_replies = False
         self.request_bytes = self.reply_bytes = 0
         self.request_bytes_per_second = self.reply_bytes_per_second = math.inf
@@ -235,6 +239,14 @@ class Proxy:
         finally:
             self._flows.set()
 
+    @contextlib.contextmanager
+    def stalled_replies(self) -> Iterator[None]:
+        self._replies_flow.clear()
+        try:
+            yield
+        finally:
+            self._replies_flow.set()
+
     def lead_to(self, node: Listener) -> None:
         """Forwards to another node from now on, as when a name in DNS is moved."""
         self._port = node.port
@@ -258,7 +270,8 @@ class Proxy:
                 client, _ = self._listener.accept()
                 with self._lock:
                     node = socket.socket()
-                    if self._is_cut or node.connect_ex(("127.0.0.1", self._port)):
+                    port = self.next_nodes.pop(0).port if self.next_nodes else self._port
+                    if self._is_cut or node.connect_ex(("127.0.0.1", port)):
                         client.close()
                         node.close()
                         continue
@@ -283,6 +296,7 @@ class Proxy:
                 if is_reply and self.withholds_replies:
                     continue
                 if is_reply:
+                    self._replies_flow.wait()
                     self.reply_bytes += len(data)
                     time.sleep(len(data) / self.reply_bytes_per_second)
                 else:

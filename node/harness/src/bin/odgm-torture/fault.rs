@@ -58,6 +58,12 @@ pub(crate) enum Kind {
     MixedTiming,
     /// Starts a node on an earlier copy of its data directory.
     RestoredVolume,
+    /// Drops all packets of a node, as when its machine loses its cable.
+    DroppedPackets,
+    /// Ten clients of a node request 400 MiB, and stop reading.
+    SlowReaders,
+    /// Routers connect, declare and withdraw keys, and leave.
+    Routers,
     /// Changes the number of partitions: to 16, to 2, and back to 4. Injected only if it is named, because the
     /// events of single partitions cannot be checked then.
     Repartition,

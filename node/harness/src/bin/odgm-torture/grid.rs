@@ -18,6 +18,8 @@ use crate::disk::Disk;
 
 /// The collections of expiring keys, one per replication kind. The histories use a different collection.
 pub(crate) const EXPIRING: [&str; 2] = ["raft", "mst"];
+/// The collection and the id of the value that slow readers request.
+pub(crate) const BULK: &str = "bulk";
 /// Number of nodes.
 pub(crate) const NODES: usize = 3;
 /// Number of partitions of the collection that the histories cover.
@@ -60,7 +62,7 @@ impl Grid {
         disks: Vec<Disk>,
         clocks: Option<WallClocks>,
     ) -> anyhow::Result<Self> {
-        let own = [(collection.as_str(), PARTITIONS)].into_iter().chain(COORDINATION_COLLECTIONS);
+        let own = [(collection.as_str(), PARTITIONS), (BULK, 1)].into_iter().chain(COORDINATION_COLLECTIONS);
         let capture =
             |name: &str| if name == SAMPLES { format!("{{keys: {name}/**}}") } else { String::new() };
         let own = own.map(|(name, count)| {
@@ -121,6 +123,21 @@ impl Grid {
     /// Returns the client endpoint of each node.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes.endpoints()
+    }
+
+    /// Returns the zenoh ports of a node, and those of its wires.
+    pub(crate) fn ports(&self, node: usize) -> Vec<u16> {
+        let own = [self.nodes[node].clients.number(), self.nodes[node].cluster.number()];
+        self.wires.ports_of(node).chain(own).collect()
+    }
+
+    /// Tries to write the value [`BULK`].
+    pub(crate) async fn store_bulk(&mut self, bytes: usize) {
+        if let Some((client, collection)) =
+            self.connection.client().await.zip(CollectionName::parse(BULK).ok())
+        {
+            drop(client.put(&collection, &key(BULK), Put::value(vec![b'x'; bytes]), None).await);
+        }
     }
 
     /// Starts stopped nodes, thaws frozen nodes and restores the links.

@@ -8,6 +8,7 @@ use rand::seq::SliceRandom;
 use crate::fault::Kind;
 use crate::idle_clients::{CLIENTS, IdleClients};
 use crate::nemesis::{Hit, Nemesis, RECOVERY};
+use crate::packets;
 
 /// How long a node stays frozen, in milliseconds.
 const FREEZE: std::ops::Range<u64> = 1_000..15_000;
@@ -23,33 +24,7 @@ const AWAY: std::ops::Range<u64> = 0..5_000;
 impl Nemesis {
     /// Injects a fault and returns whose partitions were affected. The caller heals any remaining effects.
     pub(crate) async fn inflict(&mut self, kind: Kind, leader: usize) -> Hit {
-        let hit = match kind {
-            Kind::KillLeader | Kind::MixedTiming => leader,
-            Kind::KillAll
-            | Kind::Delay
-            | Kind::Loss
-            | Kind::SlowLink
-            | Kind::Transfer
-            | Kind::RollingRestart
-            | Kind::FillDisks
-            | Kind::Resize
-            | Kind::Repartition
-            | Kind::IdleSessions => usize::MAX,
-            Kind::KillAny
-            | Kind::Freeze
-            | Kind::FreezeThenKill
-            | Kind::Isolate
-            | Kind::IsolateOneWay
-            | Kind::CutPair
-            | Kind::PowerCut
-            | Kind::FlippedBytes
-            | Kind::FullDisk
-            | Kind::HangingDisk
-            | Kind::HeldAnswers
-            | Kind::Suspend
-            | Kind::RestoredVolume
-            | Kind::ClockBack => self.victim(leader),
-        };
+        let (hit, mut result) = (self.choose(kind, leader), Ok(()));
         match kind {
             Kind::KillLeader | Kind::KillAny => {
                 self.grid.kill(hit);
@@ -112,17 +87,60 @@ impl Nemesis {
                 let node = self.victim(leader);
                 self.change_timing(node, leader).await;
             }
-            Kind::IdleSessions => {
-                let idle = IdleClients::connect(&self.grid.endpoints(), &self.grid.login).await;
-                if idle.count() < CLIENTS {
-                    let few = format!("only {} of {CLIENTS} idle clients are connected", idle.count());
-                    self.shared.record.violated(few);
-                }
-                self.pass(WIRES).await;
-                idle.leave().await;
+            Kind::DroppedPackets => {
+                result = packets::drop_during(&self.grid.ports(hit), self.pass(WIRES)).await
             }
+            Kind::SlowReaders => result = self.stall_readers(hit).await,
+            Kind::Routers => result = self.churn_routers().await,
+            Kind::IdleSessions => result = self.connect_idle_clients().await,
+        }
+        if let Err(error) = result {
+            self.shared.record.violated(format!("{}: {error:#}", kind.name()));
         }
         if hit < self.grid.count() { Hit::Node(hit) } else { Hit::All }
+    }
+
+    /// Returns the node that a fault strikes, or `usize::MAX` for all.
+    fn choose(&mut self, kind: Kind, leader: usize) -> usize {
+        match kind {
+            Kind::KillLeader | Kind::MixedTiming => leader,
+            Kind::KillAll
+            | Kind::Delay
+            | Kind::Loss
+            | Kind::SlowLink
+            | Kind::Transfer
+            | Kind::RollingRestart
+            | Kind::FillDisks
+            | Kind::Resize
+            | Kind::Repartition
+            | Kind::Routers
+            | Kind::IdleSessions => usize::MAX,
+            Kind::KillAny
+            | Kind::Freeze
+            | Kind::FreezeThenKill
+            | Kind::Isolate
+            | Kind::IsolateOneWay
+            | Kind::CutPair
+            | Kind::PowerCut
+            | Kind::FlippedBytes
+            | Kind::FullDisk
+            | Kind::HangingDisk
+            | Kind::HeldAnswers
+            | Kind::Suspend
+            | Kind::RestoredVolume
+            | Kind::DroppedPackets
+            | Kind::SlowReaders
+            | Kind::ClockBack => self.victim(leader),
+        }
+    }
+
+    async fn connect_idle_clients(&mut self) -> anyhow::Result<()> {
+        let idle = IdleClients::connect(&self.grid.endpoints(), &self.grid.login).await;
+        let count = idle.count();
+        self.pass(WIRES).await;
+        idle.leave().await;
+        anyhow::ensure!(count == CLIENTS, "only {count} of {CLIENTS} idle clients were connected");
+        Ok(())
     }
 
     async fn cut_off(&mut self, kind: Kind, node: usize) {

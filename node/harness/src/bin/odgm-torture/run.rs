@@ -32,12 +32,13 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if there is nothing to run, or the cluster does not start.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
+    let kinds = kinds(options)?;
     let workers = NODES + 3;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
     let good = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {
-            good = torture(options) => good,
+            good = torture(options, kinds) => good,
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
             _ = terminate.recv() => bail!("terminated"),
         }
@@ -46,8 +47,25 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     good
 }
 
+/// Returns the faults to inject. May execute the program again, so call it first.
+fn kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
+    let mut kinds = options.faults.clone();
+    if kinds.is_empty() {
+        kinds = Kind::value_variants().to_vec();
+        kinds.retain(|kind| *kind != Kind::Repartition);
+    }
+    if kinds.contains(&Kind::DroppedPackets)
+        && let Err(error) = crate::packets::isolate()
+    {
+        ensure!(options.faults.is_empty(), "--faults: packets cannot be dropped: {error:#}");
+        eprintln!("no packets are dropped: {error:#}");
+        kinds.retain(|kind| *kind != Kind::DroppedPackets);
+    }
+    Ok(kinds)
+}
+
 #[expect(clippy::print_stdout, reason = "the results of a program")]
-async fn torture(options: &Options) -> anyhow::Result<bool> {
+async fn torture(options: &Options, mut kinds: Vec<Kind>) -> anyhow::Result<bool> {
     ensure!(options.clients > 0, "--clients must be at least 1");
     std::fs::create_dir_all(&options.dir).with_context(|| options.dir.display().to_string())?;
     let dir = options.dir.canonicalize()?;
@@ -55,11 +73,6 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     let beat = Arc::new(Beat::default());
     let beating = tokio::spawn(beat.clone().run());
     let collection = CollectionName::parse("default").context("invalid collection name")?;
-    let mut kinds = options.faults.clone();
-    if kinds.is_empty() {
-        kinds = Kind::value_variants().to_vec();
-        kinds.retain(|kind| *kind != Kind::Repartition);
-    }
     let wants_disks = options.availability.is_none() && kinds.iter().any(|kind| kind.needs_disk());
     let (disks, denied) = if wants_disks { disks(&dir) } else { (Vec::new(), None) };
     if let Some(denied) = &denied {

@@ -1,0 +1,110 @@
+"""Slow readers, ended subscriptions and stock peers at the client ports of three nodes."""
+
+from contextlib import ExitStack, closing
+
+import pytest
+from nodes import DEADLINE, Proxy, free_port, prepare_cluster, running, until
+from stock import SETUPS, await_put, configure, connect, let_first_serve, succeeds
+
+pytestmark = pytest.mark.needs("openssl")
+COLLECTION = {"name": "default", "partitions": 1, "replicas": 3}
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module", params=SETUPS, ids="-".join)
+def cluster(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("cluster")
+    nodes = prepare_cluster(directory, COLLECTION)
+    transport = configure(nodes, directory, *request.param)
+    for node in nodes:
+        node.config["zenoh"]["backlog_bytes"] = "16MiB"
+        # Only the node may end the connection of a stalled client, and only by its budget.
+        node.config["zenoh"].setdefault("config", {})["transport/link/tx"] = {
+            "lease": 600_000,
+            "queue/congestion_control/block/wait_before_close": 600_000_000,
+        }
+        node.config["raft"] = {"election": "2s..3s"}
+    with running(nodes):
+        yield nodes, lambda to: connect(to.endpoint.replace("tcp", request.param[1]), transport=transport)
+
+
+def metric(node, name):
+    return next(float(line.split()[-1]) for line in node.http("/metrics").splitlines() if line.startswith(name))
+
+
+def test_stalled_readers_cost_other_clients_no_reply_and_no_event(cluster):
+    (_, node, _), open_session = cluster
+    with open_session(node) as other, ExitStack() as stack, closing(Proxy(node)) as wire:
+        events = []
+        other.declare_subscriber("odgm/@ev/default/0/small", lambda event: events.append(event.payload.to_string()))
+        let_first_serve(other)
+        assert succeeds(other, "odgm/@cmd/default/0/large?op=put", bytes(4 * MIB), DEADLINE)
+        readers = [stack.enter_context(open_session(wire)) for _ in range(10)]
+        with wire.stalled_replies():
+            for number, reader in enumerate(readers * 2):
+                reader.get("odgm/default/0/large", lambda _: None, timeout=DEADLINE)
+                assert succeeds(other, "odgm/@cmd/default/0/small?op=put", str(number), DEADLINE)
+                assert metric(node, "odgm_client_backlog_bytes") < 18 * MIB
+            until(lambda: "19" in events)
+            assert events == [str(number) for number in range(20)]
+            until(lambda: metric(node, "odgm_slow_clients_total") > 0)
+            log = (node.directory / "log").read_text().splitlines()
+            assert any("slow client" in line and str(reader.zid()) in line for line in log for reader in readers)
+    until(lambda: metric(node, "odgm_client_backlog_bytes") == 0)
+
+
+def test_a_slow_link_gets_its_whole_reply(cluster):
+    (_, node, _), open_session = cluster
+    with closing(Proxy(node)) as wire, open_session(wire) as robot:
+        assert succeeds(robot, "odgm/@cmd/default/0/map?op=put", bytes(3 * MIB), DEADLINE)
+        wire.reply_bytes_per_second = 2_000_000
+        assert [len(reply.ok.payload) for reply in robot.get("odgm/default/0/map", timeout=DEADLINE)] == [3 * MIB]
+
+
+def end_subscriptions(session, count):
+    for number in range(count):
+        session.declare_subscriber(f"odgm/@ev/default/0/{number // 900}/{number // 30 % 30}/{number % 30}").undeclare()
+
+
+def test_ended_subscriptions_renew_the_connections_between_nodes(cluster):
+    """Without a renewal, zenoh frees the ids of keys itself: delete relay/protection/key_ids.rs."""
+    nodes, open_session = cluster
+    with open_session(nodes[1]) as session:
+        let_first_serve(session)
+        events = session.declare_subscriber("odgm/@ev/default/*/key")
+        end_subscriptions(session, 4_300)
+        until(lambda: sum(metric(node, "odgm_renewed_connections_total") for node in nodes) >= 2)
+        until(lambda: await_put(session) or events.try_recv())
+
+
+def test_a_stock_peer_finds_all_nodes_by_gossip_and_again_after_a_renewal(tmp_path):
+    with running(prepare_cluster(tmp_path, COLLECTION)) as nodes, connect(nodes[1].endpoint, mode="peer") as peer:
+        until(lambda: len(peer.info.peers_zid()) == 3)
+        let_first_serve(peer)
+        with connect(nodes[0].endpoint) as client:
+            end_subscriptions(client, 8_400)
+            log = nodes[0].directory / "log"
+            until(lambda: any("renewing" in line and str(peer.zid()) in line for line in log.read_text().splitlines()))
+        await_put(peer)
+
+
+def test_nodes_that_list_only_a_router_find_each_other(tmp_path):
+    nodes, endpoint = prepare_cluster(tmp_path, COLLECTION), f"tcp/127.0.0.1:{free_port()}"
+    for node in nodes:
+        node.config["zenoh"]["connect"] = [endpoint]
+    with connect(mode="router", listen={"endpoints": [endpoint]}), running(nodes), connect(endpoint, mode="peer") as peer:
+        until(lambda: len(peer.info.peers_zid()) == 3)
+        await_put(peer)
+
+
+def test_without_the_relay_a_stalled_reader_blocks_others(tmp_path):
+    """Once this fails, zenoh no longer waits for a reader: delete relay/protection/backlog.rs."""
+    nodes = prepare_cluster(tmp_path, COLLECTION)
+    nodes[1].config["zenoh"]["relay_tcp"] = False
+    with running(nodes), connect(nodes[1].endpoint) as other, closing(Proxy(nodes[1])) as wire:
+        let_first_serve(other)
+        assert succeeds(other, "odgm/@cmd/default/0/large?op=put", bytes(8 * MIB), DEADLINE)
+        with connect(wire.endpoint) as reader, wire.stalled_replies():
+            for _ in range(3):
+                reader.get("odgm/default/0/large", lambda _: None, timeout=DEADLINE)
+            until(lambda: not succeeds(other, "odgm/default/0/key", timeout=3))
