@@ -49,7 +49,7 @@ mod unusable_ports;
 
 pub(crate) use access::AccessSection;
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
-pub use client_port::{ClientPortOptions, WithoutMajority};
+pub use client_port::{ClientPortOptions, WithoutMajority, ZenohMode, ZenohOptions};
 pub use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
@@ -396,48 +396,6 @@ impl Default for ClusterSection {
             upgrade: Upgrade::Automatic,
         }
     }
-}
-
-/// The client session.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ZenohOptions {
-    /// The zenoh mode of the session. Default `peer`.
-    pub mode: ZenohMode,
-    /// The endpoints on which this node listens for clients. Default `tcp/127.0.0.1:7447`.
-    #[serde(serialize_with = "secret::endpoints_without_secrets")]
-    pub listen: Vec<String>,
-    /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`. If empty, the default,
-    /// the node learns the other nodes' endpoints over the cluster port.
-    #[serde(serialize_with = "secret::endpoints_without_secrets")]
-    pub connect: Vec<String>,
-    /// Native zenoh settings, which override the others. Keys are nested maps or paths such as
-    /// `transport/link/tls/enable_mtls`.
-    #[serde(serialize_with = "secret::without_secrets")]
-    pub config: serde_json::Map<String, serde_json::Value>,
-}
-
-impl Default for ZenohOptions {
-    fn default() -> Self {
-        ZenohOptions {
-            mode: ZenohMode::Peer,
-            listen: vec!["tcp/127.0.0.1:7447".into()],
-            connect: Vec::new(),
-            config: serde_json::Map::new(),
-        }
-    }
-}
-
-/// zenoh's modes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ZenohMode {
-    /// Connects to every other peer directly.
-    Peer,
-    /// Connects through one router or peer.
-    Client,
-    /// Relays messages for other sessions.
-    Router,
 }
 
 /// Consensus.

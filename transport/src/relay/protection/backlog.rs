@@ -82,8 +82,8 @@ impl Backlog {
             });
             queue.drops_fragments = (header.more && header.ext_drop.is_none()).then_some(is_dropped);
             if is_dropped { &[] } else { batch.bytes }
-        } else if drops_samples {
-            for body in batch.decode()?.into_iter().filter_map(without_samples) {
+        } else if drops_samples && let Some(rest) = without_samples(batch.decode()?) {
+            for body in rest {
                 self.format.write(body, &mut kept)?;
             }
             &kept
@@ -124,13 +124,19 @@ fn may_drop(reliability: Reliability, congestion: CongestionControl) -> bool {
     reliability == Reliability::BestEffort || congestion != CongestionControl::Block
 }
 
-fn without_samples(body: TransportBody) -> Option<TransportBody> {
-    let TransportBody::Frame(mut frame) = body else { return Some(body) };
-    frame.payload.retain(|message| {
-        !matches!(message.body, NetworkBody::Push(_))
-            || !may_drop(frame.reliability, message.congestion_control())
+/// Returns `None` if no message may be dropped, so that the batch stays compressed.
+fn without_samples(mut bodies: Vec<TransportBody>) -> Option<Vec<TransportBody>> {
+    let mut dropped = 0;
+    bodies.retain_mut(|body| {
+        let TransportBody::Frame(frame) = body else { return true };
+        let samples = frame.payload.extract_if(.., |message| {
+            matches!(message.body, NetworkBody::Push(_))
+                && may_drop(frame.reliability, message.congestion_control())
+        });
+        dropped += samples.count();
+        !frame.payload.is_empty()
     });
-    (!frame.payload.is_empty()).then_some(TransportBody::Frame(frame))
+    (dropped > 0).then_some(bodies)
 }
 
 /// Reads the congestion control from the first fragment of a sample. Returns `None` for other messages.

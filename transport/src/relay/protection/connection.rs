@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
-use zenoh_protocol::network::{DeclareBody, NetworkBody, NetworkMessage};
+use zenoh_protocol::network::{NetworkBody, NetworkMessage};
 
 use super::backlog::{BURST_BYTES, Backlog};
 use super::batch::{Batch, BatchReader, Format};
 use super::editor::Editor;
-use super::key_ids::{self, KeyIds, Renewal};
+use super::key_ids::{KeyIds, Renewal};
 use super::state::Protection;
 use super::{declarations, gossip};
 use crate::relay::copy::{self, LINGER};
@@ -120,29 +120,23 @@ impl Connection<'_> {
     }
 
     fn received(&self, message: &NetworkMessage, ids: &mut KeyIds) -> Option<Vec<NetworkMessage>> {
+        self.count(&message.body, ids, true);
         let NetworkBody::Declare(declare) = &message.body else { return None };
-        self.protection
-            .withdrawals
-            .fetch_add(key_ids::is_withdrawal(&declare.body).into(), Ordering::Relaxed);
-        self.count(&declare.body, ids, true);
         let corrected =
             self.protection.is_router.then(|| declarations::corrected(declare, self.party.mode))??;
         Some(corrected.into_iter().map(|declare| NetworkBody::Declare(declare).into()).collect())
     }
 
     fn sent(&self, message: &NetworkMessage, ids: &mut KeyIds) -> Option<Vec<NetworkMessage>> {
-        match &message.body {
-            NetworkBody::Declare(declare) => self.count(&declare.body, ids, false),
-            NetworkBody::OAM(states) => {
-                return Some(vec![gossip::corrected(states, self.protection.announced.get()?)?]);
-            }
-            _ => {}
-        }
-        None
+        self.count(&message.body, ids, false);
+        let NetworkBody::OAM(states) = &message.body else { return None };
+        Some(vec![gossip::corrected(states, self.protection.announced.get()?)?])
     }
 
-    fn count(&self, body: &DeclareBody, ids: &mut KeyIds, is_received: bool) {
-        ids.record(body);
+    fn count(&self, message: &NetworkBody, ids: &mut KeyIds, is_received: bool) {
+        if ids.record(message) && is_received {
+            self.protection.withdrawals.fetch_add(1, Ordering::Relaxed);
+        }
         if ids.renewal(true) == Renewal::NotNeeded {
             return;
         }

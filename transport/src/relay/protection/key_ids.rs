@@ -4,7 +4,8 @@
 //! declares on a connection, and keeps both until the connection closes. `get_next_local_id` (face.rs) searches all ids
 //! for a free one, and never returns if there is none.
 
-use zenoh_protocol::network::DeclareBody;
+use zenoh_protocol::network::interest::InterestMode;
+use zenoh_protocol::network::{DeclareBody, NetworkBody};
 
 /// The unused ids at which a connection between nodes is renewed. The time that zenoh takes to free them grows
 /// with the square of their number.
@@ -27,12 +28,28 @@ pub(super) enum Renewal {
 pub(super) struct KeyIds {
     assigned: u32,
     highest: u16,
-    /// The subscribers, queryables and tokens that exist. Each uses at most one id.
+    /// The subscribers, queryables, tokens and interests that exist. Each uses at most one id.
     declared: u32,
 }
 
 impl KeyIds {
-    pub(super) fn record(&mut self, body: &DeclareBody) {
+    /// Returns whether the message ends a declaration.
+    pub(super) fn record(&mut self, message: &NetworkBody) -> bool {
+        let change = match message {
+            NetworkBody::Declare(declare) => self.record_declaration(&declare.body),
+            NetworkBody::Interest(interest) => match interest.mode {
+                InterestMode::Current => 0,
+                InterestMode::Final => -1,
+                InterestMode::Future | InterestMode::CurrentFuture => 1,
+            },
+            _ => 0,
+        };
+        self.declared = self.declared.saturating_add_signed(change);
+        change < 0
+    }
+
+    /// Returns the change in the number of declarations.
+    fn record_declaration(&mut self, body: &DeclareBody) -> i32 {
         match body {
             DeclareBody::DeclareKeyExpr(key) => {
                 self.assigned = self.assigned.saturating_add(1);
@@ -40,9 +57,14 @@ impl KeyIds {
             }
             DeclareBody::UndeclareKeyExpr(_) => self.assigned = self.assigned.saturating_sub(1),
             DeclareBody::DeclareFinal(_) => {}
-            body if is_withdrawal(body) => self.declared = self.declared.saturating_sub(1),
-            _ => self.declared = self.declared.saturating_add(1),
+            DeclareBody::DeclareSubscriber(_)
+            | DeclareBody::DeclareQueryable(_)
+            | DeclareBody::DeclareToken(_) => return 1,
+            DeclareBody::UndeclareSubscriber(_)
+            | DeclareBody::UndeclareQueryable(_)
+            | DeclareBody::UndeclareToken(_) => return -1,
         }
+        0
     }
 
     /// Some applications never reuse an id, so their highest one says nothing.
@@ -59,13 +81,4 @@ impl KeyIds {
             _ => Renewal::Now,
         }
     }
-}
-
-pub(super) fn is_withdrawal(body: &DeclareBody) -> bool {
-    matches!(
-        body,
-        DeclareBody::UndeclareSubscriber(_)
-            | DeclareBody::UndeclareQueryable(_)
-            | DeclareBody::UndeclareToken(_)
-    )
 }

@@ -4,7 +4,7 @@ use tokio_util::sync::CancellationToken;
 use zenoh_codec::{RCodec, Zenoh080};
 use zenoh_protocol::core::{CongestionControl, Priority, Reliability, WireExpr};
 use zenoh_protocol::network::{
-    DeclareBody, DeclareKeyExpr, DeclareSubscriber, NetworkBody, NetworkMessage, Push, push,
+    Declare, DeclareBody, DeclareKeyExpr, DeclareSubscriber, NetworkBody, NetworkMessage, Push, push,
 };
 use zenoh_protocol::transport::{Frame, TransportBody, frame};
 use zenoh_protocol::zenoh::{PushBody, Put};
@@ -147,10 +147,12 @@ fn a_full_budget_evicts_one_stalled_client_and_never_the_reader_of_one_value() {
 fn ids_that_are_in_use_renew_a_connection_only_when_they_run_out() {
     let renewal = |keys, subscribers| {
         let (mut ids, key) = (KeyIds::default(), WireExpr::empty);
-        (1..=keys)
-            .for_each(|id| ids.record(&DeclareBody::DeclareKeyExpr(DeclareKeyExpr { id, wire_expr: key() })));
-        for id in 0..subscribers {
-            ids.record(&DeclareBody::DeclareSubscriber(DeclareSubscriber { id, wire_expr: key() }));
+        let keys = (1..=keys).map(|id| DeclareBody::DeclareKeyExpr(DeclareKeyExpr { id, wire_expr: key() }));
+        let subscribers = (0..subscribers)
+            .map(|id| DeclareBody::DeclareSubscriber(DeclareSubscriber { id, wire_expr: key() }));
+        for body in keys.chain(subscribers) {
+            let (interest_id, ext_qos, ext_tstamp, ext_nodeid) = Default::default();
+            ids.record(&NetworkBody::Declare(Declare { interest_id, ext_qos, ext_tstamp, ext_nodeid, body }));
         }
         ids.renewal(true)
     };
