@@ -349,11 +349,17 @@ impl ZenohSession {
         }
     }
 
-    /// Returns how long zenoh waits for a connection that takes nothing, which can delay a [ping](ZenohSession::ping).
+    /// Returns how long blocked connections can delay a [ping](ZenohSession::ping). A declaration waits in turn for each
+    /// peer or router that has no backlog in the relay.
     pub fn longest_wait(&self) -> Duration {
+        let others = self.links.without_nodes();
+        let routing =
+            others.iter().filter(|(it, _)| it.get_whatami().is_ok_and(|mode| mode != WhatAmI::Client));
+        let links = routing.filter_map(|(transport, _)| transport.get_links().ok()?.into_iter().next());
+        let direct = links.filter(|link| link.dst.protocol().as_str() != LOCAL_PROTOCOL).count() as u64;
         let config = self.runtime.config().lock();
         let micros = config.transport().link().tx().queue().congestion_control().block().wait_before_close();
-        Duration::from_micros(micros.unsigned_abs())
+        Duration::from_micros(micros.unsigned_abs().saturating_mul(1 + direct))
     }
 
     /// Closes `other` when this session closes, or now if it is closed.

@@ -365,16 +365,18 @@ fn new_epoch() -> u64 {
 
 /// Ends a node whose client session has stopped answering. An orderly shutdown would wait for that session.
 fn watch_client_session(member: &Arc<Member>, port: &Arc<ClientPort>) -> std::io::Result<()> {
-    let limit =
-        port.sessions().iter().map(|session| session.longest_wait()).max().unwrap_or_default() + PING_GRACE;
-    let (port, member) = (Arc::downgrade(port), Arc::downgrade(member));
-    let ping = move || {
-        let sessions = port.upgrade().map(|port| port.sessions());
-        sessions.inspect(|sessions| sessions.iter().for_each(|session| session.ping())).is_some()
+    let limit = |sessions: &[Arc<ZenohSession>]| {
+        sessions.iter().map(|session| session.longest_wait()).max().unwrap_or_default() + PING_GRACE
     };
-    watchdog::watch(PING_INTERVAL, limit, ping, move || {
+    let (first, port, member) = (limit(&port.sessions()), Arc::downgrade(port), Arc::downgrade(member));
+    let ping = move || {
+        let sessions = port.upgrade()?.sessions();
+        sessions.iter().for_each(|session| session.ping());
+        Some(limit(&sessions))
+    };
+    watchdog::watch(PING_INTERVAL, first, ping, move |silence| {
         let Some(member) = member.upgrade() else { return };
-        let reason = format!("the client session has not answered for {} s", limit.as_secs());
+        let reason = format!("the client session has not answered for {} s", silence.as_secs());
         tracing::error!(reason, "internal error: the node is giving up its leadership and stopping");
         crash::exit_if_allowed();
         member.links.close();

@@ -235,9 +235,9 @@ impl Dialer {
                     (accepted == links.len() || accepted > 0 && self.own() < peer).then_some(peer);
             }
             target.is_node |= self.links.leader_has(peer) == Some(true);
-            // No relay counts the key ids of such a link, and each withdrawal may have left one behind.
+            // zenoh sends on the first link. If no relay counts its key ids, each withdrawal may have left one behind.
             let is_direct = |link: &Link| link.dst.protocol().as_str() != LOCAL_PROTOCOL;
-            if !target.is_node && withdrawals() >= renewal && links.iter().any(is_direct) {
+            if !target.is_node && withdrawals() >= renewal && links.first().is_some_and(is_direct) {
                 tracing::info!(
                     address = target.endpoint,
                     "renewing a connection to free the ids of its keys"

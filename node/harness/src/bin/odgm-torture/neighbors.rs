@@ -17,8 +17,8 @@ use crate::nemesis::{Nemesis, RECOVERY};
 
 /// The clients that stop reading, and how often each requests a value of 1 MiB.
 const READERS: (usize, usize) = (10, 40);
-/// How long they stay, in milliseconds. Less than zenoh's lease, after which they would leave by themselves.
-const STALL: std::ops::Range<u64> = 8_000..9_000;
+/// How long they stay afterwards, in milliseconds. At the end of zenoh's lease, they would leave by themselves.
+const STALL: std::ops::Range<u64> = 2_000..3_000;
 /// The longest time in which a partition may acknowledge nothing beside them.
 const LONGEST_GAP: Duration = Duration::from_secs(7);
 /// Keys of which some are the prefixes of others.
@@ -42,7 +42,7 @@ impl Nemesis {
         let began = Instant::now();
         for (_, reader) in readers.iter().cycle().take(READERS.0 * READERS.1) {
             reader.call(Call::new(key(&format!("odgm/{BULK}/0/{BULK}")), RECOVERY))?;
-            self.pass(1..5).await;
+            self.pass(10..20).await;
         }
         self.pass(STALL).await;
         let gaps = (0..self.shared.workload.partitions).map(|it| self.shared.record.longest_gap(it, began));
