@@ -12,6 +12,7 @@ mod convert;
 mod delivery;
 mod error;
 mod opening;
+mod ping;
 mod publisher;
 mod replies;
 mod workarounds;
@@ -24,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::unbounded_channel;
 use zenoh::Wait;
 use zenoh::config::WhatAmI;
-use zenoh::internal::runtime::{Runtime, ZRuntime};
+use zenoh::internal::runtime::Runtime;
 use zenoh::qos::CongestionControl;
 use zenoh::query::{ConsolidationMode, QueryTarget, ReplyKeyExpr, Selector};
 use zenoh::sample::Locality;
@@ -334,32 +335,13 @@ impl ZenohSession {
 
     /// Blocks until each kind of thread that serves this session has run a task, and zenoh has routed a message.
     pub fn ping(&self) {
-        let (alive, answered) = std::sync::mpsc::channel::<()>();
-        let own = [&*ZRuntime::Acceptor, &*ZRuntime::RX, &*ZRuntime::TX];
-        let relay = self.socket.as_ref().and_then(|_| crate::relay::runtime().ok());
-        for threads in own.into_iter().chain(relay.map(|relay| relay.handle())) {
-            let alive = alive.clone();
-            threads.spawn(async move { drop(alive) });
-        }
-        drop(alive);
-        // Only the time matters. No wildcard matches this key.
-        let _ = answered.recv();
-        if !self.session.is_closed() {
-            let _ = self.session.put("@odgm-ping", "").wait();
-        }
+        ping::ping(&self.session, self.socket.is_some());
     }
 
     /// Returns how long blocked connections can delay a [ping](ZenohSession::ping). A declaration waits in turn for each
     /// peer or router that has no backlog in the relay.
     pub fn longest_wait(&self) -> Duration {
-        let others = self.links.without_nodes();
-        let routing =
-            others.iter().filter(|(it, _)| it.get_whatami().is_ok_and(|mode| mode != WhatAmI::Client));
-        let links = routing.filter_map(|(transport, _)| transport.get_links().ok()?.into_iter().next());
-        let direct = links.filter(|link| link.dst.protocol().as_str() != LOCAL_PROTOCOL).count() as u64;
-        let config = self.runtime.config().lock();
-        let micros = config.transport().link().tx().queue().congestion_control().block().wait_before_close();
-        Duration::from_micros(micros.unsigned_abs().saturating_mul(1 + direct))
+        ping::longest_wait(&self.runtime, &self.links)
     }
 
     /// Closes `other` when this session closes, or now if it is closed.

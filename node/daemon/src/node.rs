@@ -56,7 +56,7 @@ use crate::membership::{bootstrap, names};
 use crate::membership::{removal, survey};
 use crate::peers::connections;
 use crate::process::tasks::Tasks;
-use crate::process::{crash, telemetry};
+use crate::process::telemetry;
 use crate::repartition;
 use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, reconfigure, restore};
@@ -64,11 +64,6 @@ use crate::stopped::unattended;
 
 /// How long a process that is about to exit waits for its sessions to close.
 const CLOSE_BEFORE_EXIT: Duration = Duration::from_secs(1);
-
-/// Interval between checks of the client session.
-const PING_INTERVAL: Duration = Duration::from_millis(2_500);
-/// How much longer than zenoh's wait for a blocked connection the client session may be silent.
-const PING_GRACE: Duration = Duration::from_secs(10);
 
 /// A running node.
 #[derive(Debug)]
@@ -170,7 +165,7 @@ impl Node {
         nodes.hold_peers_while(move || {
             router.upgrade().is_some_and(|router| router.is_draining(odgm_transport::uptime::now()))
         });
-        watch_client_session(&context.member, &port).context("failed to start the watchdog")?;
+        watchdog::start(&context.member, &port).context("failed to start the watchdog")?;
         let tasks = Tasks::default();
         tasks.spawn(handler::serve(context.clone(), handler::receive(&context)));
         let is_announced = Arc::new(AtomicBool::new(false));
@@ -361,27 +356,6 @@ impl Node {
 fn new_epoch() -> u64 {
     const RANDOM: u64 = (1 << 20) - 1;
     (CoreRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
-}
-
-/// Ends a node whose client session has stopped answering. An orderly shutdown would wait for that session.
-fn watch_client_session(member: &Arc<Member>, port: &Arc<ClientPort>) -> std::io::Result<()> {
-    let limit = |sessions: &[Arc<ZenohSession>]| {
-        sessions.iter().map(|session| session.longest_wait()).max().unwrap_or_default() + PING_GRACE
-    };
-    let (first, port, member) = (limit(&port.sessions()), Arc::downgrade(port), Arc::downgrade(member));
-    let ping = move || {
-        let sessions = port.upgrade()?.sessions();
-        sessions.iter().for_each(|session| session.ping());
-        Some(limit(&sessions))
-    };
-    watchdog::watch(PING_INTERVAL, first, ping, move |silence| {
-        let Some(member) = member.upgrade() else { return };
-        let reason = format!("the client session has not answered for {} s", silence.as_secs());
-        tracing::error!(reason, "internal error: the node is giving up its leadership and stopping");
-        crash::exit_if_allowed();
-        member.links.close();
-        member.fail(Failure::Start(reason));
-    })
 }
 
 /// Starts the monitoring tasks, which run whether or not the node is a member.
