@@ -131,13 +131,11 @@ impl Grid {
         self.wires.ports_of(node).chain(own).collect()
     }
 
-    /// Tries to write the value [`BULK`].
-    pub(crate) async fn store_bulk(&mut self, bytes: usize) {
-        if let Some((client, collection)) =
-            self.connection.client().await.zip(CollectionName::parse(BULK).ok())
-        {
-            drop(client.put(&collection, &key(BULK), Put::value(vec![b'x'; bytes]), None).await);
-        }
+    /// Writes the value [`BULK`].
+    pub(crate) async fn store_bulk(&mut self, bytes: usize) -> anyhow::Result<()> {
+        let client = self.connection.client().await.context("no node accepts a session")?;
+        client.put(&CollectionName::parse(BULK)?, &key(BULK), Put::value(vec![b'x'; bytes]), None).await?;
+        Ok(())
     }
 
     /// Starts stopped nodes, thaws frozen nodes and restores the links.

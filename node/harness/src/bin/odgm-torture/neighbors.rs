@@ -32,7 +32,7 @@ impl Nemesis {
         let wire = TcpProxy::to(&format!("tcp/{address}"));
         let options =
             SessionOptions::client(vec![wire.endpoint().replace("tcp", protocol)]).login(&self.grid.login);
-        self.grid.store_bulk(1 << 20).await;
+        self.grid.store_bulk(1 << 20).await?;
         let mut readers = Vec::new();
         for _ in 0..READERS.0 {
             let reader = ZenohSession::open(&options, "reader").await?;
