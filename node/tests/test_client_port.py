@@ -1,10 +1,12 @@
 """Slow readers, ended subscriptions and stock peers at the client ports of three nodes."""
 
+import threading
 from contextlib import ExitStack, closing
 
 import pytest
+import zenoh
 from nodes import DEADLINE, Proxy, free_port, prepare_cluster, running, until
-from stock import SETUPS, await_put, configure, connect, let_first_serve, succeeds
+from stock import SETUPS, await_put, configure, connect, let_first_serve, silent_peer, succeeds
 
 pytestmark = pytest.mark.needs("openssl")
 COLLECTION = {"name": "default", "partitions": 1, "replicas": 3}
@@ -57,8 +59,28 @@ def test_a_slow_link_gets_its_whole_reply(cluster):
     (_, node, _), open_session = cluster
     with closing(Proxy(node)) as wire, open_session(wire) as robot:
         assert succeeds(robot, "odgm/@cmd/default/0/map?op=put", bytes(3 * MIB), DEADLINE)
+        wire.reply_bytes_per_second = 125_000
+        replies = robot.get("odgm/default/0/map", timeout=DEADLINE)
+        until(lambda: metric(node, "odgm_client_backlog_bytes") > MIB)
         wire.reply_bytes_per_second = 2_000_000
-        assert [len(reply.ok.payload) for reply in robot.get("odgm/default/0/map", timeout=DEADLINE)] == [3 * MIB]
+        assert [len(reply.ok.payload) for reply in replies] == [3 * MIB]
+
+
+def test_readers_beyond_the_budget_get_an_error_instead_of_making_others_wait(cluster):
+    (_, node, _), open_session = cluster
+    with open_session(node) as other, ExitStack() as stack, closing(Proxy(node)) as wire:
+        let_first_serve(other)
+        assert succeeds(other, "odgm/@cmd/default/0/image?op=put", bytes(7 * MIB), DEADLINE)
+        readers = [stack.enter_context(open_session(wire)) for _ in range(6)]
+        # They keep reading, and would take longer than the deadline to free the budget.
+        wire.reply_bytes_per_second = 100_000
+        before = metric(node, "odgm_slow_clients_total")
+        gets = [reader.get("odgm/default/0/image", timeout=10 * DEADLINE) for reader in readers]
+        until(lambda: metric(node, "odgm_slow_clients_total") >= before + 3)
+        assert succeeds(other, "odgm/default/0/image", timeout=DEADLINE)
+        wire.reply_bytes_per_second = float("inf")
+        results = [[len(reply.ok.payload) if reply.ok else bytes(reply.err.payload) for reply in get] for get in gets]
+        assert set(map(tuple, results)) == {(7 * MIB,), (b"Timeout",)}
 
 
 def end_subscriptions(session, count):
@@ -75,6 +97,70 @@ def test_ended_subscriptions_renew_the_connections_between_nodes(cluster):
         end_subscriptions(session, 4_300)
         until(lambda: sum(metric(node, "odgm_renewed_connections_total") for node in nodes) >= 2)
         until(lambda: await_put(session) or events.try_recv())
+
+
+def test_a_client_is_never_renewed_and_sees_no_token_vanish_in_a_renewal(tmp_path):
+    with running(prepare_cluster(tmp_path, COLLECTION)) as nodes, ExitStack() as stack:
+        robot, *watchers = [stack.enter_context(connect(nodes[at].endpoint)) for at in (1, 0, 2)]
+        # A session that both queries and follows tokens can confuse them.
+        probes = [stack.enter_context(connect(nodes[at].endpoint)) for at in (0, 2)]
+        tokens = [robot.liveliness().declare_token("robots/early")]
+        until(lambda: all(list(probe.liveliness().get("robots/*")) for probe in probes))
+        seen = [[], []]
+        for watcher, samples in zip(watchers, seen, strict=True):
+            watcher.liveliness().declare_subscriber("robots/*", samples.append)
+            watcher.liveliness().declare_subscriber("jobs/**", lambda _: None)
+            await_put(watcher)
+        tokens.append(robot.liveliness().declare_token("robots/late"))
+        for _ in range(2):
+            before = sum(metric(node, "odgm_renewed_connections_total") for node in nodes)
+            for number in range(4_300):
+                robot.liveliness().declare_token(f"jobs/{before}/{number // 64}/{number % 64}").undeclare()
+            until(lambda before=before: sum(metric(it, "odgm_renewed_connections_total") for it in nodes) >= before + 2)
+            until(lambda: all(len(list(probe.liveliness().get("robots/*"))) == 2 for probe in probes))
+        assert [len(samples) for samples in seen] == [1, 1]
+        for token in tokens:
+            token.undeclare()
+        until(lambda: all(len(samples) >= 3 for samples in seen))
+        for samples in seen:
+            changes = [(str(sample.key_expr), sample.kind == zenoh.SampleKind.PUT) for sample in samples]
+            assert sorted(changes) == [("robots/early", False), ("robots/late", False), ("robots/late", True)]
+        logs = "".join((node.directory / "log").read_text() for node in nodes).splitlines()
+        assert not [line for line in logs for watcher in watchers if "renewing" in line and str(watcher.zid()) in line]
+
+
+def test_nodes_dial_the_peers_of_gossip_through_the_relay(tmp_path):
+    nodes = prepare_cluster(tmp_path, COLLECTION)
+    passive = {"multicast": {"enabled": False}, "delay": 0, "gossip": {"autoconnect": []}}
+    with running(nodes), ExitStack() as stack:
+        peers = []
+        for node in nodes:
+            listen = {"endpoints": [f"tcp/127.0.0.1:{free_port()}"]}
+            peers.append(stack.enter_context(connect(node.endpoint, mode="peer", listen=listen, scouting=passive)))
+        until(lambda: all(len(peer.info.peers_zid()) == 3 for peer in peers))
+        client = stack.enter_context(connect(nodes[1].endpoint))
+        released = threading.Event()
+        stack.callback(released.set)
+        peers[0].declare_subscriber("video", zenoh.handlers.Callback(lambda _: released.wait(), indirect=False))
+        blocking = zenoh.CongestionControl.BLOCK
+        until(
+            lambda: client.put("video", bytes(MIB), congestion_control=blocking)
+            or metric(nodes[1], "odgm_client_backlog_bytes") > 4 * MIB
+        )
+
+
+@pytest.mark.parametrize("is_node", [True, False])
+def test_a_peer_that_stalls_while_it_connects_delays_queries_only_in_stock_zenoh(tmp_path, is_node):
+    """Once the second case fails, delete zenoh/workarounds/newcomer.rs."""
+    with ExitStack() as stack:
+        if is_node:
+            port = stack.enter_context(running(prepare_cluster(tmp_path, COLLECTION)))[0].port
+        else:
+            port = free_port()
+            stack.enter_context(connect(mode="peer", listen={"endpoints": [f"tcp/127.0.0.1:{port}"]}))
+        client = stack.enter_context(connect(f"tcp/127.0.0.1:{port}"))
+        stack.enter_context(silent_peer(port))
+        until(lambda: bool(list(client.get("nothing", timeout=1))) != is_node)
 
 
 def test_a_stock_peer_finds_all_nodes_by_gossip_and_again_after_a_renewal(tmp_path):

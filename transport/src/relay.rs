@@ -55,6 +55,13 @@ use crate::{Error, Result};
 /// Maximum number of threads that encrypt and copy.
 const MAX_THREADS: usize = 4;
 
+/// Returns whether this process can create the local sockets of a relay.
+pub fn is_available() -> bool {
+    static IS_AVAILABLE: OnceLock<bool> = OnceLock::new();
+    let bind = |directory: SocketDirectory| std::os::unix::net::UnixListener::bind(directory.path());
+    *IS_AVAILABLE.get_or_init(|| SocketDirectory::create().and_then(bind).is_ok())
+}
+
 /// Returns the runtime shared by all relays of this process. It runs nothing else, so a blocked handler
 /// cannot delay heartbeats.
 pub(crate) fn runtime() -> Result<&'static Runtime> {

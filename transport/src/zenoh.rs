@@ -49,7 +49,7 @@ use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
-use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Origins, Tunnels};
+use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Tunnels};
 use crate::session::{
     Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
     Replies, Sample, SampleHandler, Session, SourcedHandler,
@@ -87,7 +87,6 @@ pub struct ZenohSession {
     tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
-    origins: Arc<Origins>,
     /// The gateway, if it closes with this session.
     gateway: Option<Gateway>,
     _clients: Option<ClientWatch>,
@@ -162,7 +161,7 @@ impl ZenohSession {
         gateway.forward_to(Backend {
             socket,
             admission,
-            origins: self.origins.clone(),
+            origins: self.tunnels.origins().clone(),
             lease: Duration::from_millis(lease_ms),
             is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
             released: Box::new(move |id| {
@@ -195,20 +194,17 @@ impl ZenohSession {
     ) -> Result<Arc<ZenohSession>> {
         let config = options.to_zenoh()?;
         let (tell, opened) = unbounded_channel();
-        let links = Arc::new(TransportGuard::new(
-            (options.mode != Mode::Client).then_some(tell),
-            options.certified.clone(),
-        ));
+        let links = Arc::new(TransportGuard::new((options.mode != Mode::Client).then_some(tell), options));
         let sessions =
             config.get_json("transport/unicast/max_sessions").ok().and_then(|most| most.parse().ok());
         let limits = (!options.listen.is_empty()).then(|| ConnectionLimits {
             sessions: sessions.unwrap_or(usize::MAX),
             nodes: options.connect.iter().filter(|to| !options.listen.contains(to)).count(),
         });
-        let Started { runtime, session, tunnels, socket } =
+        let Started { runtime, session, tunnels, socket, discovery } =
             Box::pin(opening::start(options, links.clone(), protection.clone())).await?;
         let tunnels = Arc::new(tunnels);
-        let dialer = Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened);
+        let dialer = Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened, discovery);
         for endpoint in options.others().filter(|endpoint| !is_dialed_by_zenoh(options, endpoint)) {
             dialer.add(endpoint.clone()).await;
         }
@@ -229,7 +225,6 @@ impl ZenohSession {
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
             socket,
-            origins: Arc::default(),
             gateway,
             companions: Mutex::new(Some(Vec::new())),
         }))
@@ -575,7 +570,7 @@ impl Session for ZenohSession {
     }
 
     fn clients(&self) -> Vec<ConnectedClient> {
-        connected::clients(&self.links, &self.origins)
+        connected::clients(&self.links, self.tunnels.origins())
     }
 
     fn close(&self) -> Result<()> {

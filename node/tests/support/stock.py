@@ -1,6 +1,10 @@
 """Stock zenoh sessions, and the clusters on which their behavior is tested."""
 
 import json
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import zenoh
@@ -38,6 +42,21 @@ def connect(*endpoints: str, **settings: object) -> zenoh.Session:
         "scouting": {"multicast": {"enabled": False}, "delay": 0},
     }
     return zenoh.open(zenoh.Config.from_json5(json.dumps(defaults | settings)))
+
+
+@contextmanager
+def silent_peer(port: int) -> Iterator[None]:
+    """Connects a peer with a long lease, and forwards nothing but its handshake."""
+    settings = {"transport": {"link": {"tx": {"lease": 600_000}}}, "mode": "peer"}
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        opening = pool.submit(connect, f"tcp/127.0.0.1:{listener.getsockname()[1]}", **settings)
+        with listener.accept()[0] as peer, socket.create_connection(("127.0.0.1", port)) as server:
+            for source, target in [(peer, server), (server, peer)] * 2:
+                length = source.recv(2, socket.MSG_WAITALL)
+                target.sendall(length + source.recv(int.from_bytes(length, "little"), socket.MSG_WAITALL))
+            server.recv(1)
+            with opening.result():
+                yield
 
 
 def succeeds(session: zenoh.Session, selector: str, payload: str | bytes | None = None, timeout: float = 1) -> bool:

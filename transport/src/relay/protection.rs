@@ -8,13 +8,18 @@ mod budget;
 mod connection;
 mod declarations;
 mod editor;
+mod farewell;
 pub(crate) mod gossip;
-pub(crate) mod key_ids;
+mod inspector;
+mod key_ids;
+mod party;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 pub(super) use self::batch::Format;
-pub(super) use self::connection::{Party, serve};
+pub(super) use self::connection::serve;
+pub(super) use self::party::Party;
 pub(crate) use self::state::Protection;
 pub use self::state::ProtectionStats;

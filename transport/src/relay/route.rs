@@ -115,6 +115,17 @@ impl SessionOptions {
             && self.treats_links_alike()
     }
 
+    /// Returns whether a peer that relays TCP has no connection on which gossip would bypass the relay.
+    pub(crate) fn can_relay_gossip(&self) -> bool {
+        let has_tunnel = |to: &String| Route::parse(to).is_some_and(|route| route.protocol != Protocol::Udp);
+        self.mode == Mode::Peer
+            && self.identities.is_empty()
+            && self.settings().flag("scouting/gossip/enabled") != Some(false)
+            && self.can_relay_tcp()
+            && self.unrelayed_listeners(true).is_empty()
+            && self.others().all(has_tunnel)
+    }
+
     pub(crate) fn treats_links_alike(&self) -> bool {
         !self.settings().tree().values().any(selects_links)
     }

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 use super::backend::IdTest;
 use super::connect::{Connected, connect};
 use super::handshake::{self, Frame, Outcome};
+use super::origins::{Origin, Origins};
 use super::protection::{self, Format, Party, Protection};
 use super::refusal::{self, TlsFailure};
 use super::route::{Protocol, Route, single_stream};
@@ -33,13 +34,26 @@ const DRAIN: Duration = Duration::from_secs(1);
 pub(crate) struct Tunnels {
     shared: Arc<Shared>,
     /// Local sockets by remote endpoint.
-    sockets: Mutex<BTreeMap<String, LocalSocket>>,
+    sockets: Mutex<BTreeMap<String, Arc<Tunnel>>>,
+}
+
+/// Accepts zenoh's connections until it is dropped. Those that are open stay open.
+pub(crate) struct Tunnel {
+    socket: LocalSocket,
+    _stop: DropGuard,
+}
+
+impl Tunnel {
+    fn endpoint(&self) -> String {
+        format!("{LOCAL_PROTOCOL}/{}", self.socket.path())
+    }
 }
 
 struct Shared {
     options: SessionOptions,
     protection: Option<Arc<Protection>>,
     is_node: IdTest,
+    origins: Arc<Origins>,
     /// The cause of the last connection failure, by remote endpoint.
     failures: Mutex<BTreeMap<String, Failure>>,
     connections: TaskTracker,
@@ -69,6 +83,7 @@ impl Tunnels {
             options: options.clone(),
             protection,
             is_node,
+            origins: Arc::default(),
             failures: Mutex::default(),
             connections: TaskTracker::new(),
             closing: CancellationToken::new(),
@@ -87,25 +102,38 @@ impl Tunnels {
 
     /// Returns the endpoint that zenoh must dial to reach `remote`.
     pub(crate) fn endpoint(&self, remote: &str) -> Result<String> {
-        self.endpoint_for(remote, self.options().mode == Mode::Router)
-    }
-
-    /// Like [`Tunnels::endpoint`]. With `needs_relay`, a protected session also dials plain TCP through a tunnel.
-    pub(crate) fn locator(&self, route: &Route, needs_relay: bool) -> zenoh::Result<Locator> {
-        self.endpoint_for(&route.to_string(), needs_relay)?.parse()
-    }
-
-    fn endpoint_for(&self, remote: &str, needs_relay: bool) -> Result<String> {
-        let is_protected = |route: &Route| {
-            needs_relay
-                && route.protocol != Protocol::Udp
-                && self.protection().is_some()
-                && self.options().treats_links_alike()
-        };
-        match Route::dialed(self.options(), remote).or_else(|| Route::parse(remote).filter(is_protected)) {
+        match Route::parse(remote).filter(|route| self.needs_tunnel(route, false)) {
             Some(route) => self.open(route),
             None => Ok(single_stream(remote)),
         }
+    }
+
+    /// Returns the locator of a route, which can be dialed while the tunnel exists.
+    pub(crate) fn locator(
+        &self,
+        route: &Route,
+        is_node: bool,
+    ) -> zenoh::Result<(Locator, Option<Arc<Tunnel>>)> {
+        if !self.needs_tunnel(route, is_node) {
+            return Ok((single_stream(&route.to_string()).parse()?, None));
+        }
+        let existing = self.sockets.lock().unpoisoned().get(&route.to_string()).cloned();
+        let tunnel = existing.map_or_else(|| self.bind(route.clone()), Ok)?;
+        Ok((tunnel.endpoint().parse()?, Some(tunnel)))
+    }
+
+    /// Between two nodes in `peer` mode, the relay of the one that accepts protects both.
+    fn needs_tunnel(&self, route: &Route, is_node: bool) -> bool {
+        let options = self.options();
+        let is_protected = self.protection().is_some()
+            && (!is_node || options.mode == Mode::Router)
+            && route.protocol != Protocol::Udp
+            && options.treats_links_alike();
+        is_protected || Route::dialed(options, &route.to_string()).is_some()
+    }
+
+    pub(crate) fn origins(&self) -> &Arc<Origins> {
+        &self.shared.origins
     }
 
     /// Returns the id and the mode of the session that answers at a route, without opening a transport.
@@ -129,18 +157,26 @@ impl Tunnels {
     pub(crate) fn open(&self, route: Route) -> Result<String> {
         let (mut sockets, remote) = (self.sockets.lock().unpoisoned(), route.to_string());
         if !sockets.contains_key(&remote) {
-            let runtime = runtime()?;
-            let _context = runtime.enter();
-            let bind = |directory: SocketDirectory| {
-                Ok((UnixListener::bind(directory.path())?, directory.into_socket()))
-            };
-            let failed = |error| Error::Session(format!("failed to create a local socket: {error}"));
-            let (listener, socket) = SocketDirectory::create().and_then(bind).map_err(failed)?;
-            let accepting = self.shared.clone().accept(listener, route);
-            runtime.spawn(self.shared.closing.clone().run_until_cancelled_owned(accepting));
-            sockets.insert(remote.clone(), socket);
+            sockets.insert(remote.clone(), self.bind(route)?);
         }
-        Ok(format!("{LOCAL_PROTOCOL}/{}", sockets[&remote].path()))
+        Ok(sockets[&remote].endpoint())
+    }
+
+    fn bind(&self, route: Route) -> Result<Arc<Tunnel>> {
+        let runtime = runtime()?;
+        let _context = runtime.enter();
+        let bind =
+            |directory: SocketDirectory| Ok((UnixListener::bind(directory.path())?, directory.into_socket()));
+        let failed = |error| Error::Session(format!("failed to create a local socket: {error}"));
+        let (listener, socket) = SocketDirectory::create().and_then(bind).map_err(failed)?;
+        let stop = self.shared.closing.child_token();
+        runtime.spawn(stop.clone().run_until_cancelled_owned(self.shared.clone().accept(listener, route)));
+        Ok(Arc::new(Tunnel { socket, _stop: stop.drop_guard() }))
+    }
+
+    /// Forgets the failures of a route that is no longer dialed.
+    pub(crate) fn forget(&self, route: &Route) {
+        self.shared.note(route, None);
     }
 
     /// Returns the reason why an endpoint refused its last connection, if any did.
@@ -197,6 +233,8 @@ impl Shared {
     async fn serve(self: Arc<Self>, mut local: UnixStream, route: Route) {
         match self.closing.run_until_cancelled(Box::pin(self.open(&mut local, &route))).await {
             Some(Ok(((remote, expiry), party))) => {
+                let origin = Origin { address: route, certificate: None };
+                let _origin = party.as_ref().map(|party| self.origins.add(party.id, origin));
                 let closes = settings::flag(&self.options, "close_link_on_expiration") == Some(true);
                 tokio::select! {
                     () = protection::serve(self.protection.as_deref().zip(party.as_ref()), &*self.is_node, remote, local) => {}

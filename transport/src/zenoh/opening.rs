@@ -7,7 +7,7 @@ use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder, ZRuntime
 
 use super::announcer;
 use super::error::session_error;
-use super::workarounds::dialing::is_dialed_by_zenoh;
+use super::workarounds::dialing::{Discovery, is_dialed_by_zenoh};
 use super::workarounds::links::{TransportGuard, number};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
@@ -28,6 +28,7 @@ pub(super) struct Started {
     pub(super) tunnels: Tunnels,
     /// The socket through which a gateway reaches the runtime, if any endpoint goes through the relay.
     pub(super) socket: Option<Arc<LocalSocket>>,
+    pub(super) discovery: Option<Discovery>,
 }
 
 /// Like `zenoh::open`, with `links` as an event handler. A client tries its endpoints in order until its
@@ -56,16 +57,23 @@ pub(super) async fn start(
     let listed: serde_json::Value =
         listed.map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
     config.insert_json5("connect/endpoints", &listed.to_string()).map_err(session_error)?;
+    let discovering = protection.clone().filter(|protection| protection.hears_all_gossip);
+    if discovering.is_some() {
+        config.insert_json5("scouting/gossip/autoconnect", "[]").map_err(session_error)?;
+    }
 
     let mut runtime = RuntimeBuilder::new(config).build().await.map_err(session_error)?;
     let shared = DynamicRuntime::from(runtime.clone());
     links.attach(&runtime);
     if let Some(protection) = protection {
+        links.protection.get_or_init(|| protection.clone());
         announcer::attach(&runtime, &links, protection);
     }
     shared.new_handler(links);
     // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;
+    let discovery = discovering.map(|protection| Discovery::start(&session, options, protection));
+    let discovery = discovery.transpose().map_err(session_error)?;
     if let Err(error) = run(&mut runtime, options, &tunnels).await {
         tunnels.stop_dialing();
         // Releases the ports that were bound before the failure.
@@ -74,7 +82,7 @@ pub(super) async fn start(
         return Err(error);
     }
     let socket = directory.map(|directory| Arc::new(directory.into_socket()));
-    Ok(Started { runtime, session, tunnels, socket })
+    Ok(Started { runtime, session, tunnels, socket, discovery })
 }
 
 async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels) -> Result<()> {

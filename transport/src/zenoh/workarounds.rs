@@ -9,6 +9,7 @@ pub(super) mod key_expr;
 pub(super) mod large;
 mod linger;
 pub(super) mod links;
+mod newcomer;
 pub(super) mod presence;
 pub(super) mod runtime;
 mod succession;
@@ -18,13 +19,14 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 17] = [
+    const VERIFIED: [(&str, &str); 18] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
         ("large", "1.10.2"),
         ("linger", "1.10.2"),
         ("links", "1.10.2"),
+        ("newcomer", "1.10.2"),
         ("presence", "1.10.2"),
         ("runtime", "1.10.2"),
         ("succession", "1.10.2"),

@@ -14,7 +14,7 @@ use odgm_shard_server::cluster::ClusterMap;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::options::{Mode, SessionOptions};
-use odgm_transport::relay::{Gateway, Remote, ServerTls};
+use odgm_transport::relay::{self, Gateway, Remote, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::timer::BoxFuture;
 use odgm_transport::zenoh::ZenohSession;
@@ -95,8 +95,13 @@ impl ClientPort {
             new_router: Arc::default(),
         };
         let options = opener.options(&credentials);
-        let is_relayed = !config.fixed_roles.listeners.is_empty()
-            || options.unrelayed_listeners(config.relays_tcp()).len() < options.listen.len();
+        let unrelayed = options.unrelayed_listeners(config.relays_tcp());
+        let is_relayed = !config.fixed_roles.listeners.is_empty() || unrelayed.len() < options.listen.len();
+        if !unrelayed.is_empty() && config.has_neighbors() && config.client_port.relay_tcp != Some(false) {
+            let cause =
+                if relay::is_available() { "their zenoh settings" } else { "no local socket can be created" };
+            tracing::warn!(cause, "client ports bypass the relay, so a slow client can delay the others");
+        }
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
         if is_relayed || credentials.access.is_some() || options.mode == Mode::Router {

@@ -47,7 +47,14 @@ impl Configuration {
 
     /// Returns whether the relay serves plain TCP even in `peer` mode without access control.
     pub(crate) fn relays_tcp(&self) -> bool {
-        self.client_port.relay_tcp.unwrap_or_else(|| self.expects_peers() || !self.zenoh.connect.is_empty())
+        self.client_port
+            .relay_tcp
+            .unwrap_or_else(|| self.has_neighbors() && odgm_transport::relay::is_available())
+    }
+
+    /// Returns whether the client port connects to other nodes or to routers.
+    pub(crate) fn has_neighbors(&self) -> bool {
+        self.expects_peers() || !self.zenoh.connect.is_empty()
     }
 
     /// Returns `zenoh.config` in the form in which it is read.

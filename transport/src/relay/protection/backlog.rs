@@ -13,10 +13,11 @@ use std::time::Duration;
 use zenoh_codec::{RCodec, Zenoh080Condition, Zenoh080Header};
 use zenoh_protocol::common::{iext, imsg};
 use zenoh_protocol::core::{CongestionControl, Priority, Reliability, WireExpr};
-use zenoh_protocol::network::{NetworkBody, NetworkMessageExt, id, push};
+use zenoh_protocol::network::{NetworkBody, NetworkMessageExt, RequestId, id, push};
 use zenoh_protocol::transport::TransportBody;
 
 use super::batch::{Batch, Format};
+use super::farewell;
 use crate::bandwidth::USUAL_BITS_PER_SECOND;
 
 /// The bytes of one priority beyond which samples are dropped, as in zenoh's own queue.
@@ -48,6 +49,8 @@ struct Queue {
     bytes: usize,
     /// Whether the rest of a fragmented message is dropped; `None` between messages.
     drops_fragments: Option<bool>,
+    /// The query that the last fragmented message replies to.
+    last_query: Option<RequestId>,
 }
 
 impl Backlog {
@@ -71,12 +74,28 @@ impl Backlog {
         now >= self.waits_until && self.queues[priority as usize].bytes > limit
     }
 
+    pub(super) fn push_all(
+        &mut self,
+        mut batches: &[u8],
+        drops_samples: bool,
+        now: Duration,
+    ) -> io::Result<()> {
+        while let Some(batch) = Batch::take(&mut batches, self.format)? {
+            self.push(&batch, drops_samples, now)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn push(&mut self, batch: &Batch<'_>, drops_samples: bool, now: Duration) -> io::Result<()> {
         let queue = &mut self.queues[batch.priority as usize];
         let continued = queue.drops_fragments.take();
         let mut kept = Vec::new();
         let bytes = if let Some((header, payload)) = batch.fragment() {
-            let is_dropped = continued.filter(|_| header.ext_first.is_none()).unwrap_or_else(|| {
+            let continued = continued.filter(|_| header.ext_first.is_none());
+            if continued.is_none() {
+                queue.last_query = farewell::query_of(payload);
+            }
+            let is_dropped = continued.unwrap_or_else(|| {
                 drops_samples
                     && congestion_control(payload).is_some_and(|it| may_drop(header.reliability, it))
             });
@@ -117,6 +136,13 @@ impl Backlog {
         let earned = Duration::from_micros(chunk.len() as u64 * 8_000_000 / USUAL_BITS_PER_SECOND);
         self.waits_until = (self.waits_until.max(now) + earned).min(now + MAX_WAIT);
         Some(chunk)
+    }
+
+    /// Discards the backlog, and returns an error for each query that loses a reply.
+    pub(super) fn into_errors(self) -> io::Result<Vec<u8>> {
+        let errors =
+            self.queues.into_iter().map(|it| farewell::errors(it.chunks, it.last_query, self.format));
+        Ok(errors.collect::<io::Result<Vec<_>>>()?.concat())
     }
 }
 

@@ -1,5 +1,6 @@
 //! The memory that the backlogs of all clients share, and the choice of the client to disconnect when it is used up.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -31,6 +32,7 @@ pub(super) struct Budget {
 #[derive(Debug)]
 struct Holder {
     bytes: usize,
+    since: Instant,
     last_read: Instant,
     evicted: CancellationToken,
 }
@@ -68,21 +70,41 @@ impl Budget {
         if self.used() < self.limit || holders.values().any(|holder| holder.evicted.is_cancelled()) {
             return;
         }
-        let ranked = holders
-            .values()
-            .filter_map(|it| Some((rank(it.bytes, it.last_read.elapsed(), self.is_alone)?, it)));
-        if let Some((_, holder)) = ranked.max_by_key(|(rank, _)| *rank) {
+        let usage =
+            |it: &Holder| Usage { bytes: it.bytes, age: it.since.elapsed(), idle: it.last_read.elapsed() };
+        let chosen = choose(&holders.values().map(usage).collect::<Vec<_>>(), self.is_alone);
+        if let Some(holder) = chosen.and_then(|index| holders.values().nth(index)) {
             holder.evicted.cancel();
         }
     }
 }
 
-/// Ranks a client for disconnection: first those that pause, then by backlog. Returns `None` if the node waits for it
-/// instead, as for a client that is reading a single value.
-pub(super) fn rank(bytes: usize, idle: Duration, is_alone: bool) -> Option<(bool, usize)> {
-    let is_evictable =
-        if is_alone { idle >= STOPPED_ALONE } else { idle >= STOPPED || bytes > LARGEST_MESSAGE };
-    is_evictable.then_some((idle >= STOPPED / 2, bytes))
+/// A backlog, for how long it has existed, and for how long its client has read nothing.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) bytes: usize,
+    pub(super) age: Duration,
+    pub(super) idle: Duration,
+}
+
+/// Returns the client to disconnect: one that has stopped reading, or else is more than one value behind, or else the
+/// latest of those with a substantial backlog, so that the earlier ones finish. Only a node that `is_alone` waits.
+pub(super) fn choose(all: &[Usage], is_alone: bool) -> Option<usize> {
+    let largest = |test: &dyn Fn(&Usage) -> bool| {
+        (0..all.len()).filter(|at| test(&all[*at])).max_by_key(|at| all[*at].bytes)
+    };
+    if is_alone {
+        return largest(&|it| it.idle >= STOPPED_ALONE);
+    }
+    let average = all.iter().map(|it| it.bytes).sum::<usize>().checked_div(all.len())?;
+    // A client that has read nothing since its backlog began has no progress to lose.
+    let has_not_read = |it: &Usage| it.idle >= it.age && it.bytes >= average / 2;
+    let latest =
+        || (0..all.len()).filter(|at| all[*at].bytes >= average / 2).max_by_key(|at| Reverse(all[*at].age));
+    largest(&|it| it.idle >= STOPPED)
+        .or_else(|| largest(&|it| it.bytes > LARGEST_MESSAGE))
+        .or_else(|| largest(&has_not_read))
+        .or_else(latest)
 }
 
 impl Share<'_> {
@@ -96,9 +118,14 @@ impl Share<'_> {
         let used = self.budget.used() + bytes - std::mem::replace(&mut self.bytes, bytes);
         self.budget.used.store(used, Ordering::Relaxed);
         match bytes {
-            0 => holders.remove(&self.number),
-            _ => holders.insert(self.number, Holder { bytes, last_read, evicted: self.evicted.clone() }),
-        };
+            0 => drop(holders.remove(&self.number)),
+            _ => {
+                let new =
+                    || Holder { bytes, since: Instant::now(), last_read, evicted: self.evicted.clone() };
+                let holder = holders.entry(self.number).or_insert_with(new);
+                (holder.bytes, holder.last_read) = (bytes, last_read);
+            }
+        }
         drop(holders);
         let has_room = bytes == 0 || used < self.budget.limit;
         if !has_room {

@@ -24,6 +24,8 @@ pub(super) struct Editor {
     format: Format,
     /// The number of frames and fragments that were added.
     added: TransportSn,
+    /// The original sequence number of the last reliable frame or fragment.
+    last: TransportSn,
     /// The sequence number of the next fragment of an incomplete message.
     expected: Option<TransportSn>,
     /// That message so far, unless it is data.
@@ -32,7 +34,7 @@ pub(super) struct Editor {
 
 impl Editor {
     pub(super) fn new(format: Format) -> Self {
-        Editor { format, added: 0, expected: None, partial: None }
+        Editor { format, added: 0, last: 0, expected: None, partial: None }
     }
 
     /// Returns the batches that replace `batch`, or `None` to keep it.
@@ -42,6 +44,11 @@ impl Editor {
         }
         let (mut bodies, mut is_changed) = (Vec::new(), self.added != 0);
         for mut body in batch.decode()? {
+            if let TransportBody::Frame(Frame { reliability: Reliability::Reliable, sn, .. })
+            | TransportBody::Fragment(Fragment { reliability: Reliability::Reliable, sn, .. }) = &body
+            {
+                self.last = *sn;
+            }
             if let TransportBody::Fragment(fragment) = &body
                 && self.collect(fragment)?
             {
@@ -68,6 +75,17 @@ impl Editor {
         Ok(Some(batches))
     }
 
+    /// Returns batches with further messages. It does not ask for them between the fragments of another message.
+    /// Call it only after a frame has passed.
+    pub(super) fn insert(&mut self, messages: impl FnOnce() -> Vec<NetworkMessage>) -> io::Result<Vec<u8>> {
+        let mut batches = Vec::new();
+        if let Some(messages) = self.expected.is_none().then(messages).filter(|it| !it.is_empty()) {
+            self.added = self.added.wrapping_add(1);
+            self.write(self.frame(self.last, messages), &mut batches)?;
+        }
+        Ok(batches)
+    }
+
     /// Keeps a fragment of a declaration or of link states. Returns `false` for other fragments.
     fn collect(&mut self, fragment: &Fragment) -> io::Result<bool> {
         if fragment.reliability != Reliability::Reliable {
@@ -77,7 +95,8 @@ impl Editor {
             let kind = fragment.payload.first().copied().map(imsg::mid);
             self.partial = matches!(kind, Some(id::DECLARE | id::OAM)).then(Vec::new);
         }
-        self.expected = fragment.more.then(|| fragment.sn.wrapping_add(1) & self.format.sn_mask);
+        self.expected = (fragment.more && fragment.ext_drop.is_none())
+            .then(|| fragment.sn.wrapping_add(1) & self.format.sn_mask);
         let Some(partial) = &mut self.partial else { return Ok(false) };
         partial.extend_from_slice(&fragment.payload);
         if partial.len() > MAX_MESSAGE_BYTES { Err(invalid(())) } else { Ok(true) }

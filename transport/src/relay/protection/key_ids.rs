@@ -4,14 +4,14 @@
 //! declares on a connection, and keeps both until the connection closes. `get_next_local_id` (face.rs) searches all ids
 //! for a free one, and never returns if there is none.
 
-use zenoh_protocol::network::interest::InterestMode;
-use zenoh_protocol::network::{DeclareBody, NetworkBody};
+use zenoh_protocol::network::interest::{InterestMode, InterestOptions};
+use zenoh_protocol::network::{DeclareBody, Interest, NetworkBody, NetworkMessage};
 
 /// The unused ids at which a connection between nodes is renewed. The time that zenoh takes to free them grows
 /// with the square of their number.
 const BETWEEN_NODES: u32 = 4_096;
-/// The same for other programs, which may not retry their requests.
-pub(crate) const WITH_OTHERS: u32 = 8_192;
+/// The same for other peers and routers, which may not retry their requests.
+const WITH_OTHERS: u32 = 8_192;
 /// The id at which a connection is closed even if all ids are in use. zenoh may have queued thousands more.
 const LAST_ID: u16 = 56_000;
 
@@ -21,6 +21,15 @@ pub(super) enum Renewal {
     /// As soon as the connection is idle, because it loses the messages in flight.
     WhenIdle,
     Now,
+    /// At once, although it may not help: nearly all ids are in use.
+    Exhausted,
+}
+
+/// Returns an interest without its request for ids. A router or peer then assigns none on its connection to a client,
+/// which therefore needs no renewal. Between equals, zenoh always assigns them.
+pub(super) fn declined(interest: &Interest) -> Option<NetworkMessage> {
+    let options = interest.options.keyexprs().then(|| interest.options - InterestOptions::KEYEXPRS)?;
+    Some(NetworkBody::Interest(Interest { options, ..interest.clone() }).into())
 }
 
 /// The ids that one side of a connection has assigned.
@@ -33,8 +42,7 @@ pub(super) struct KeyIds {
 }
 
 impl KeyIds {
-    /// Returns whether the message ends a declaration.
-    pub(super) fn record(&mut self, message: &NetworkBody) -> bool {
+    pub(super) fn record(&mut self, message: &NetworkBody) {
         let change = match message {
             NetworkBody::Declare(declare) => self.record_declaration(&declare.body),
             NetworkBody::Interest(interest) => match interest.mode {
@@ -45,7 +53,6 @@ impl KeyIds {
             _ => 0,
         };
         self.declared = self.declared.saturating_add_signed(change);
-        change < 0
     }
 
     /// Returns the change in the number of declarations.
@@ -75,7 +82,7 @@ impl KeyIds {
     pub(super) fn renewal(&self, is_node: bool) -> Renewal {
         let limit = if is_node { BETWEEN_NODES } else { WITH_OTHERS };
         match self.assigned.saturating_sub(self.declared) / limit {
-            _ if self.highest >= LAST_ID => Renewal::Now,
+            _ if self.highest >= LAST_ID => Renewal::Exhausted,
             0 => Renewal::NotNeeded,
             1 => Renewal::WhenIdle,
             _ => Renewal::Now,

@@ -1,14 +1,22 @@
 //! What all connections of a protected session share.
 
-use std::sync::OnceLock;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::Instant;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, broadcast, watch};
 use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 use super::budget::Budget;
+use super::gossip::Neighbor;
+use super::tokens::HOLD_TIME;
 use crate::observer;
 use crate::options::{Mode, SessionOptions};
+use crate::unpoisoned::Unpoisoned;
+
+/// The messages of gossip that may wait for the dialer.
+const GOSSIP_MESSAGES: usize = 1_024;
 
 /// The counters of a [protected](crate::relay::Gateway::protecting) session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,8 +40,12 @@ pub(crate) struct Protection {
     pub(crate) relays_tcp: bool,
     /// The endpoints that gossip announces in place of the local socket.
     pub(crate) announced: OnceLock<Vec<Locator>>,
-    /// The number of declarations that others have withdrawn.
-    pub(crate) withdrawals: AtomicU64,
+    /// Whether all gossip passes a relay, so that the session can dial the [discovered](Protection::discovered) peers
+    /// in place of zenoh.
+    pub(crate) hears_all_gossip: bool,
+    pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
+    /// When the connections that are expected back were lost, by the id of the other session.
+    awaited: Mutex<HashMap<u128, Instant>>,
     /// Notified when the relay has closed the connection of a peer that is no node.
     pub(crate) peer_closed: Notify,
     pub(in crate::relay) turns_away: watch::Sender<bool>,
@@ -48,7 +60,9 @@ impl Protection {
             renewals: AtomicU64::new(0),
             relays_tcp,
             announced: OnceLock::new(),
-            withdrawals: AtomicU64::new(0),
+            hears_all_gossip: relays_tcp && options.can_relay_gossip(),
+            discovered: broadcast::Sender::new(GOSSIP_MESSAGES),
+            awaited: Mutex::default(),
             peer_closed: Notify::new(),
             turns_away: watch::Sender::new(false),
         }
@@ -57,6 +71,27 @@ impl Protection {
     /// Returns whether a session reaches the other nodes only through this one, and so gains by connecting elsewhere.
     pub(in crate::relay) fn is_dependent(&self, id: ZenohIdProto, mode: WhatAmI) -> bool {
         (mode == WhatAmI::Client || mode == WhatAmI::Peer && self.is_router) && !observer::has(id)
+    }
+
+    pub(crate) fn discover(&self, neighbors: Vec<Neighbor>) {
+        // An error means that no session is open. The next one receives the gossip again.
+        let _ = self.discovered.send(neighbors);
+    }
+
+    /// Holds the withdrawals of [tokens](super::tokens) for a moment, because this session is about to reconnect.
+    pub(crate) fn await_return(&self, id: u128) {
+        self.awaited.lock().unpoisoned().insert(id, Instant::now());
+    }
+
+    /// Ends the wait for sessions whose process is gone.
+    pub(crate) fn stop_awaiting(&self, is_gone: impl Fn(u128) -> bool) {
+        self.awaited.lock().unpoisoned().retain(|id, _| !is_gone(*id));
+    }
+
+    pub(super) fn awaits_return(&self) -> bool {
+        let mut awaited = self.awaited.lock().unpoisoned();
+        awaited.retain(|_, lost| lost.elapsed() < HOLD_TIME);
+        !awaited.is_empty()
     }
 
     pub(in crate::relay) fn stats(&self) -> ProtectionStats {

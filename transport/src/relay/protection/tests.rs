@@ -11,7 +11,7 @@ use zenoh_protocol::zenoh::{PushBody, Put};
 
 use super::backlog::{BURST_BYTES, Backlog};
 use super::batch::{Batch, Format};
-use super::budget::{Budget, rank};
+use super::budget::{Budget, Usage, choose};
 use super::editor::Editor;
 use super::key_ids::{KeyIds, Renewal};
 
@@ -124,7 +124,7 @@ fn zenoh_waits_only_for_a_quick_client_and_samples_never_pile_up() {
 }
 
 #[test]
-fn a_full_budget_evicts_one_stalled_client_and_never_the_reader_of_one_value() {
+fn a_full_budget_evicts_one_stalled_client_at_a_time() {
     let (budget, evicted) = (Budget::new(16 * MIB, false), [(); 3].map(|()| CancellationToken::new()));
     let [mut robot, mut small, mut large] = evicted.each_ref().map(|evicted| budget.share(evicted));
     let (stalled, reading) =
@@ -136,11 +136,20 @@ fn a_full_budget_evicts_one_stalled_client_and_never_the_reader_of_one_value() {
     assert!(robot.update(8 * MIB, reading));
     drop((robot, small));
     assert_eq!(budget.used(), 0);
-    let cases = [(8, false), (20, false), (20, true)];
-    assert_eq!(
-        cases.map(|(mib, is_alone)| rank(mib * MIB, Duration::ZERO, is_alone).is_some()),
-        [false, true, false]
-    );
+}
+
+#[test]
+fn a_full_budget_never_waits_in_a_cluster_and_spares_earlier_readers_and_small_backlogs() {
+    let usage = |mib, age, idle| Usage {
+        bytes: mib * MIB,
+        age: Duration::from_millis(age),
+        idle: Duration::from_millis(idle),
+    };
+    let (robot, hiccup) = (usage(8, 5_000, 500), usage(1, 5, 5));
+    for other in [usage(1, 9_000, 3_000), usage(20, 9_000, 0), usage(7, 100, 100), usage(7, 4_000, 10)] {
+        assert_eq!(choose(&[robot, other, hiccup], false), Some(1));
+        assert_eq!(choose(&[robot, other, hiccup], true), None);
+    }
 }
 
 #[test]
@@ -157,5 +166,5 @@ fn ids_that_are_in_use_renew_a_connection_only_when_they_run_out() {
         ids.renewal(true)
     };
     let found = [renewal(30_000, 30_000), renewal(5_000, 0), renewal(9_000, 0), renewal(60_000, 60_000)];
-    assert_eq!(found, [Renewal::NotNeeded, Renewal::WhenIdle, Renewal::Now, Renewal::Now]);
+    assert_eq!(found, [Renewal::NotNeeded, Renewal::WhenIdle, Renewal::Now, Renewal::Exhausted]);
 }

@@ -7,25 +7,25 @@
 //! then join the transport that the other end is closing (see [`links`](super::links)).
 
 mod connect_list;
+mod discovery;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::future::select_ok;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::internal::runtime::{Runtime, ZRuntime};
 use zenoh_link::Link;
-use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
+use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 pub(crate) use self::connect_list::is_dialed_by_zenoh;
+pub(crate) use self::discovery::Discovery;
 use super::follower::sibling;
 use super::links::{TransportGuard, number};
-use crate::endpoint::LOCAL_PROTOCOL;
-use crate::relay::protection::key_ids;
 use crate::relay::{Route, Tunnels};
 use crate::unpoisoned::Unpoisoned;
 
@@ -42,7 +42,7 @@ const YIELD_TIME: Duration = Duration::from_secs(1);
 const ROUTER_PAUSE: Duration = Duration::from_millis(300);
 /// Interval between checks of an open connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a peer that only gossip has named is dialed, if it is a node and if it is not.
+/// How long a peer that only gossip has named is dialed: a node, and another peer while it answers.
 const REMEMBERED: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(30));
 
 pub(crate) struct Dialer {
@@ -50,6 +50,8 @@ pub(crate) struct Dialer {
     links: Arc<TransportGuard>,
     tunnels: Arc<Tunnels>,
     listed: Mutex<BTreeMap<String, Listed>>,
+    /// The loops of the peers that gossip has named.
+    discovered: Mutex<HashMap<u128, AbortOnDropHandle<Option<()>>>>,
     /// Serializes the changes to zenoh's own list.
     changing: tokio::sync::Mutex<()>,
     closed: CancellationToken,
@@ -70,8 +72,6 @@ struct Target {
     is_node: bool,
     /// The session that dialed the last connection, and is expected to dial the next.
     yields_to: Option<u128>,
-    /// Whether the relay must count the ids of the keys on the next connection.
-    needs_relay: bool,
 }
 
 impl Dialer {
@@ -81,11 +81,20 @@ impl Dialer {
         links: Arc<TransportGuard>,
         tunnels: Arc<Tunnels>,
         opened: UnboundedReceiver<u128>,
+        discovery: Option<Discovery>,
     ) -> Arc<Self> {
-        let (listed, changing, closed) =
-            (Mutex::default(), Default::default(), runtime.get_cancellation_token());
-        let dialer =
-            Arc::new(Dialer { runtime, links, tunnels, listed, changing, closed: closed.child_token() });
+        let dialer = Arc::new(Dialer {
+            closed: runtime.get_cancellation_token().child_token(),
+            runtime,
+            links,
+            tunnels,
+            listed: Mutex::default(),
+            discovered: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+        });
+        if let Some(discovery) = discovery {
+            dialer.spawn(dialer.clone().discover(discovery)).detach();
+        }
         if dialer.runtime.whatami() != WhatAmI::Client {
             dialer.spawn(Dialer::follow_gossip(Arc::downgrade(&dialer), opened)).detach();
         }
@@ -145,9 +154,7 @@ impl Dialer {
 
     /// Starts a loop for each peer that zenoh has dialed because gossip named it.
     async fn follow_gossip(this: Weak<Self>, mut opened: UnboundedReceiver<u128>) {
-        let mut loops = HashMap::<u128, AbortOnDropHandle<_>>::new();
         while let Some((peer, this)) = opened.recv().await.zip(this.upgrade()) {
-            loops.retain(|_, task| !task.is_finished());
             let is_listed = this.listed.lock().unpoisoned().values().any(|listed| listed.peer == Some(peer));
             let dialed = this.links.links_with(peer).into_iter().find(|link| !this.was_accepted(link));
             let endpoint = dialed.map(|link| link.dst.to_string());
@@ -157,10 +164,59 @@ impl Dialer {
                     connect_list::remove_resolving_to(&this.runtime, endpoint).await;
                 }
                 this.links.end_with(peer).await;
-            } else if let Some(endpoint) = endpoint.filter(|_| !is_listed) {
+            } else if let Some(endpoint) = endpoint.filter(|it| !is_listed && Route::parse(it).is_some()) {
                 let target = Target { endpoint, discovered: Some(peer), ..Target::default() };
-                loops.entry(peer).or_insert_with(|| this.spawn(this.clone().keep_connected(target)));
+                this.follow(peer, this.clone().keep_connected(target));
             }
+        }
+    }
+
+    /// Dials the peers that gossip names, in place of zenoh.
+    async fn discover(self: Arc<Self>, mut discovery: Discovery) {
+        loop {
+            for neighbor in discovery.next().await {
+                if !self.is_own(neighbor.id) && self.links.links_with(neighbor.id).is_empty() {
+                    self.follow(neighbor.id, self.clone().find(neighbor.id, neighbor.endpoints));
+                }
+            }
+        }
+    }
+
+    /// Runs the loop of a discovered peer, unless it has one.
+    fn follow(&self, peer: u128, task: impl Future<Output = ()> + Send + 'static) {
+        let mut loops = self.discovered.lock().unpoisoned();
+        loops.retain(|_, task| !task.is_finished());
+        if loops.len() < self.tunnels.options().sessions {
+            loops.entry(peer).or_insert_with(|| self.spawn(task));
+        }
+    }
+
+    /// Keeps a peer connected at the first of its endpoints that answers.
+    async fn find(self: Arc<Self>, peer: u128, endpoints: Vec<String>) {
+        let (relayed, others): (Vec<_>, Vec<_>) =
+            endpoints.into_iter().partition(|it| !it.starts_with("udp/") && Route::parse(it).is_some());
+        let tunnels = &self.tunnels;
+        let probes = relayed.iter().filter_map(|it| Route::parse(it)).map(|route| {
+            Box::pin(async move {
+                let answer = tunnels.identify(&route).await;
+                tunnels.forget(&route);
+                answer.filter(|(id, _)| number(id) == peer).map(|_| route.to_string()).ok_or(())
+            })
+        });
+        let probes: Vec<_> = probes.collect();
+        let found =
+            if probes.is_empty() { None } else { select_ok(probes).await.ok().map(|(found, _)| found) };
+        let is_listed = self.listed.lock().unpoisoned().values().any(|listed| listed.peer == Some(peer));
+        match (found, ZenohIdProto::try_from(peer.to_le_bytes())) {
+            (Some(endpoint), _) if !is_listed => {
+                self.clone()
+                    .keep_connected(Target { endpoint, discovered: Some(peer), ..Target::default() })
+                    .await;
+            }
+            (None, Ok(id)) => {
+                self.connect(id, others.iter().filter_map(|it| it.parse().ok()).collect()).await
+            }
+            _ => {}
         }
     }
 
@@ -175,10 +231,9 @@ impl Dialer {
                 lost = Instant::now();
                 pause = if began.elapsed() > SILENT_PAUSE { FIRST_PAUSE } else { pause };
             }
-            let is_remembered = target.is_node && lost.elapsed() < REMEMBERED.0
-                || target.needs_relay && lost.elapsed() < REMEMBERED.1;
-            if target.discovered.is_some() && !is_remembered {
-                return;
+            let remembered = if target.is_node { REMEMBERED.0 } else { REMEMBERED.1 };
+            if target.discovered.is_some() && lost.elapsed() > remembered {
+                break;
             }
             let mut longest = SILENT_PAUSE;
             if let Some((id, mode)) = self.tunnels.identify(&route).await {
@@ -187,7 +242,7 @@ impl Dialer {
                     listed.peer = peer;
                 }
                 if self.is_own(number(&id)) || target.discovered.is_some() && !was_known {
-                    return;
+                    break;
                 }
                 if was_known && mode == WhatAmI::Router {
                     sleep(ROUTER_PAUSE.saturating_sub(lost.elapsed())).await;
@@ -195,33 +250,38 @@ impl Dialer {
                 if target.yields_to == peer {
                     sleep(YIELD_TIME).await;
                 }
-                self.connect(id, &route, target.needs_relay || mode == WhatAmI::Router).await;
+                // A node in `connect` may be the only source of gossip, and an older one does not echo it.
+                let is_direct = mode == WhatAmI::Peer
+                    && self.links.leader_has(number(&id)) == Some(true)
+                    && !self.tunnels.options().connect.contains(&target.endpoint);
+                match self.tunnels.locator(&route, is_direct) {
+                    Ok((locator, _tunnel)) => self.connect(id, vec![locator]).await,
+                    Err(error) => tracing::warn!(%route, %error, "failed to dial a peer"),
+                }
                 longest = REFUSED_PAUSE;
+            } else if target.discovered.is_some() && !target.is_node {
+                break;
             }
             let is_connected = peer.is_some_and(|peer| !self.links.links_with(peer).is_empty());
             sleep(if is_connected { FIRST_PAUSE } else { pause.min(longest) }).await;
             pause = longest.min(2 * pause);
         }
+        self.tunnels.forget(&route);
     }
 
     /// Does nothing if the peer is connected already.
-    async fn connect(&self, peer: ZenohIdProto, route: &Route, needs_relay: bool) {
-        let locator = match self.tunnels.locator(route, needs_relay) {
-            Ok(locator) => locator,
-            Err(error) => return tracing::warn!(%route, %error, "failed to dial a peer"),
-        };
+    async fn connect(&self, peer: ZenohIdProto, locators: Vec<Locator>) {
         self.links.await_release(peer).await;
         // Only closing may cancel this, because zenoh would never dial that peer again.
         let runtime = self.runtime.clone();
-        let connecting = async move { runtime.connect_peer(&peer, &[locator]).await };
+        let connecting = async move { runtime.connect_peer(&peer, &locators).await };
         // The caller sees the result in the links of the session.
         let _ = ZRuntime::Net.spawn(self.closed.clone().run_until_cancelled_owned(connecting)).await;
     }
 
     /// Waits until there is no connection with the peer, and returns whether there was one.
     async fn await_loss(&self, peer: u128, target: &mut Target) -> bool {
-        let withdrawals = || self.tunnels.protection().map_or(0, |it| it.withdrawals.load(Ordering::Relaxed));
-        let (renewal, mut most_links) = (withdrawals() + u64::from(key_ids::WITH_OTHERS), 0);
+        let mut most_links = 0;
         loop {
             let changed = self.links.changed.notified();
             let links = self.links.links_with(peer);
@@ -235,16 +295,6 @@ impl Dialer {
                     (accepted == links.len() || accepted > 0 && self.own() < peer).then_some(peer);
             }
             target.is_node |= self.links.leader_has(peer) == Some(true);
-            // zenoh sends on the first link. If no relay counts its key ids, each withdrawal may have left one behind.
-            let is_direct = |link: &Link| link.dst.protocol().as_str() != LOCAL_PROTOCOL;
-            if !target.is_node && withdrawals() >= renewal && links.first().is_some_and(is_direct) {
-                tracing::info!(
-                    address = target.endpoint,
-                    "renewing a connection to free the ids of its keys"
-                );
-                (target.needs_relay, target.yields_to) = (true, None);
-                self.links.end_with(peer).await;
-            }
             // A timeout only starts the next check.
             let _ = timeout(CHECK_INTERVAL, changed).await;
         }

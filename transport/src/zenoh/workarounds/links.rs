@@ -36,9 +36,11 @@ use zenoh_transport::{
 };
 
 use super::follower::{Follower, Processes, is_same};
-use super::linger;
 use super::succession::{self, Succession, Tenure};
+use super::{linger, newcomer};
 use crate::endpoint::LOCAL_PROTOCOL;
+use crate::options::{Mode, SessionOptions};
+use crate::relay::protection::Protection;
 use crate::unpoisoned::Unpoisoned;
 
 /// Time after the first link during which further links may join a transport; peers dial each other at about
@@ -72,14 +74,18 @@ pub(crate) struct TransportGuard {
     /// the kind of remote session that it connects to.
     followers: Arc<Followers>,
     /// The guard of the leading session, with whose transports these close.
-    leader: OnceLock<(Follower, Weak<TransportGuard>)>,
+    leader: Arc<Leader>,
     holds: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Wakes the held transports.
     released: Notify,
     /// Notified of each new transport with a router.
     pub(crate) new_router: OnceLock<Arc<Notify>>,
+    pub(crate) protection: OnceLock<Arc<Protection>>,
+    /// Whether this session is a peer that treats other peers as its equals.
+    is_plain_peer: bool,
 }
 
+type Leader = OnceLock<(Follower, Weak<TransportGuard>)>;
 type Greeting = Box<dyn Fn(&TransportUnicast) + Send + Sync>;
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
 
@@ -114,8 +120,13 @@ pub(crate) fn number(peer: &ZenohIdProto) -> u128 {
 }
 
 impl TransportGuard {
-    pub(crate) fn new(opened: Option<UnboundedSender<u128>>, certified: Vec<String>) -> Self {
-        TransportGuard { opened, certified: certified.into(), ..TransportGuard::default() }
+    pub(crate) fn new(opened: Option<UnboundedSender<u128>>, options: &SessionOptions) -> Self {
+        TransportGuard {
+            opened,
+            certified: options.certified.clone().into(),
+            is_plain_peer: options.mode == Mode::Peer && options.settings().get("gateway").is_none(),
+            ..TransportGuard::default()
+        }
     }
 
     /// See [`Succession::attach`].
@@ -253,6 +264,11 @@ impl TransportEventHandler for TransportGuard {
         self.greeting.get().inspect(|greet| greet(&transport));
         let watched = Watched {
             tenure,
+            is_newcomer: self.is_plain_peer
+                && peer.whatami == WhatAmI::Peer
+                && self.leader_has(number(&peer.zid)) == Some(false),
+            protection: self.protection.get().cloned(),
+            leader: self.leader.clone(),
             is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
             closed: CancellationToken::new(),
             id: number(&peer.zid),
@@ -282,6 +298,10 @@ impl TransportEventHandler for TransportGuard {
 
 struct Watched {
     tenure: Tenure,
+    /// Whether the other end is a peer of a node, but no node itself; see [`newcomer`].
+    is_newcomer: bool,
+    protection: Option<Arc<Protection>>,
+    leader: Arc<Leader>,
     /// Whether neither end is a client; see [`succession::supervise`].
     is_supervised: bool,
     closed: CancellationToken,
@@ -312,6 +332,16 @@ impl Watched {
         let links = self.transport.get_links().ok()?;
         let stood = before.iter().any(|link| known.contains(link) && links.contains(link));
         stood.then_some(links)
+    }
+
+    /// Returns whether the leading session has an open link with the node at the other end.
+    fn is_node_connected(&self) -> bool {
+        let Some((peers, leader)) = self.leader.get() else { return false };
+        leader.upgrade().is_some_and(|leader| {
+            generations(&leader.last, peers.of(self.id))
+                .into_iter()
+                .any(|id| !leader.links_with(id).is_empty())
+        })
     }
 
     fn lost(&self) -> MutexGuard<'_, Option<Link>> {
@@ -376,6 +406,9 @@ impl TransportPeerEventHandler for Watched {
         if let Some(reason) = self.tenure.refusal {
             return self.refuse(new, reason);
         }
+        if first && self.is_newcomer {
+            newcomer::finish_declarations(&self.transport);
+        }
         let name = new.auth_identifier.get_cert_common_name();
         // The relay has verified the certificates of its connections.
         let is_checked = self.certified.is_empty() || new.dst.protocol().as_str() == LOCAL_PROTOCOL;
@@ -395,6 +428,12 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn del_link(&self, lost: Link) {
+        // The other node may be renewing the connection.
+        if let Some(protection) =
+            self.protection.as_ref().filter(|_| self.is_supervised && self.is_node_connected())
+        {
+            protection.await_return(self.id);
+        }
         if let Some(links) = self.standing(|known| known.retain(|link| *link != lost)) {
             self.close_all(links);
         } else if self.is_supervised && self.transport.get_links().is_ok_and(|links| links.is_empty()) {
@@ -414,6 +453,7 @@ impl TransportPeerEventHandler for Watched {
         }
         let followers = self.followers.lock().unpoisoned().clone();
         for (peers, followers) in followers {
+            followers.protection.get().inspect(|it| it.stop_awaiting(|id| is_same(id, peers.of(self.id))));
             for peer in generations(&followers.last, peers.of(self.id)) {
                 let (last, id) = (self.last.clone(), self.id);
                 followers.lose(peer, move || standing(&last, id).is_some());

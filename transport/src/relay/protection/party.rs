@@ -1,0 +1,15 @@
+//! The other end of a protected connection.
+
+use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
+
+use super::batch::Format;
+use crate::relay::route::Route;
+
+#[derive(Debug)]
+pub(in crate::relay) struct Party {
+    pub(in crate::relay) id: ZenohIdProto,
+    pub(in crate::relay) mode: WhatAmI,
+    pub(in crate::relay) address: Route,
+    pub(in crate::relay) user: Option<String>,
+    pub(in crate::relay) format: Format,
+}
