@@ -17,7 +17,7 @@ use zenoh_protocol::network::{NetworkBody, NetworkMessageExt, RequestId, id, pus
 use zenoh_protocol::transport::TransportBody;
 
 use super::batch::{Batch, Format};
-use super::farewell;
+use super::farewell::{self, Farewell};
 use crate::bandwidth::USUAL_BITS_PER_SECOND;
 
 /// The bytes of one priority beyond which samples are dropped, as in zenoh's own queue.
@@ -138,11 +138,14 @@ impl Backlog {
         Some(chunk)
     }
 
-    /// Discards the backlog, and returns an error for each query that loses a reply.
-    pub(super) fn into_errors(self) -> io::Result<Vec<u8>> {
-        let errors =
-            self.queues.into_iter().map(|it| farewell::errors(it.chunks, it.last_query, self.format));
-        Ok(errors.collect::<io::Result<Vec<_>>>()?.concat())
+    /// Discards the backlog, and fails each query that loses a reply, including one that may be partly sent.
+    pub(super) fn into_farewell(self) -> io::Result<Farewell> {
+        let mut farewell = Farewell::default();
+        for queue in self.queues {
+            farewell.fail(queue.last_query);
+            queue.chunks.into_iter().try_for_each(|chunk| farewell.discard(&chunk, self.format))?;
+        }
+        Ok(farewell)
     }
 }
 

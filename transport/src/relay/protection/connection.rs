@@ -1,6 +1,7 @@
 //! Carries the batches of one open connection between its socket and zenoh.
 
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,15 @@ use super::backlog::{BURST_BYTES, Backlog};
 use super::batch::{Batch, BatchReader};
 use super::budget::Share;
 use super::editor::Editor;
+use super::farewell::Farewell;
 use super::inspector::{Direction, Inspector, NodeTest};
 use super::key_ids::Renewal;
 use super::party::Party;
 use super::state::Protection;
+use super::tokens::HOLD_TIME;
 use crate::relay::copy::{self, LINGER};
 use crate::relay::stream::Stream;
+use crate::unpoisoned::Unpoisoned;
 
 /// How long a slow client may take to reach the errors that have replaced its backlog.
 const FAREWELL: Duration = Duration::from_secs(30);
@@ -36,6 +40,7 @@ struct Connection<'a> {
     inspector: Inspector<'a>,
     is_active: AtomicBool,
     evicted: CancellationToken,
+    farewell: Mutex<Farewell>,
 }
 
 /// Serves a connection until either side closes it, or its protection does. Without one, the bytes are only copied.
@@ -52,7 +57,9 @@ pub(in crate::relay) async fn serve(
         inspector: Inspector::new(protection, party, is_running_node),
         is_active: AtomicBool::new(false),
         evicted: CancellationToken::new(),
+        farewell: Mutex::default(),
     };
+    protection.note_return(u128::from_le_bytes(party.id.to_le_bytes()));
     let (from_remote, to_remote) = tokio::io::split(remote);
     let (from_local, to_local) = local.split();
     let mut turns_away = protection.turns_away.subscribe();
@@ -79,6 +86,9 @@ impl Connection<'_> {
                 self.is_active.store(true, Ordering::Relaxed);
                 let (mut unread, mut edited) = (read, None);
                 while let Some(batch) = Batch::take(&mut unread, self.party.format)? {
+                    if self.evicted.is_cancelled() {
+                        self.farewell.lock().unpoisoned().receive(&batch)?;
+                    }
                     let replacement = editor
                         .apply(&batch, &mut |message| self.inspector.received(&message.body, &mut state))?;
                     if replacement.is_some() || edited.is_some() {
@@ -87,6 +97,9 @@ impl Connection<'_> {
                             .get_or_insert_with(before)
                             .extend(replacement.as_deref().unwrap_or(batch.bytes));
                     }
+                }
+                if std::mem::take(&mut state.asks_for_tokens) {
+                    self.await_tokens().await;
                 }
                 // After zenoh has closed, the rest is discarded, as by `copy`.
                 let _ = local.write_all(edited.as_deref().unwrap_or(read)).await;
@@ -97,6 +110,14 @@ impl Connection<'_> {
             tracing::debug!(address = %self.party.address, %error, "closing a connection");
         }
         local.shutdown().await
+    }
+
+    /// Delays a liveliness query while zenoh lacks the tokens of a connection that is being renewed.
+    async fn await_tokens(&self) {
+        let began = Instant::now();
+        while self.protection.lacks_tokens() && began.elapsed() < HOLD_TIME {
+            sleep(WAIT_INTERVAL).await;
+        }
     }
 
     async fn await_eviction(&self) {
@@ -132,30 +153,42 @@ impl Connection<'_> {
             backlog: Backlog::new(self.party.format),
             sending: None,
         };
-        let forwarding = self.forward(&mut local, &mut remote, &mut output, &mut share);
+        let mut reader = BatchReader::default();
+        let forwarding = self.forward(&mut reader, &mut local, &mut remote, &mut output, &mut share);
         if let Some(ended) = self.evicted.run_until_cancelled(forwarding).await {
             return ended;
         }
-        let farewell = async {
-            let errors = tokio::task::spawn_blocking(move || output.backlog.into_errors()).await??;
+        let (format, farewell) = (self.party.format, || self.farewell.lock().unpoisoned());
+        let sending = async {
+            let backlog = tokio::task::spawn_blocking(move || output.backlog.into_farewell()).await??;
+            farewell().adopt(backlog);
             drop(share);
-            send(&mut remote, &mut output.sending).await?;
-            send(&mut remote, &mut Some(errors.into())).await?;
+            let next = || farewell().take(format);
+            while let Some(batches) = next()? {
+                send(&mut remote, &mut output.sending).await?;
+                send(&mut remote, &mut Some(batches.into())).await?;
+                sleep(WAIT_INTERVAL).await;
+            }
             remote.shutdown().await
         };
         // zenoh still receives the client's messages, until the client has seen the end of the connection.
-        let mut discarded = tokio::io::sink();
-        tokio::try_join!(farewell, tokio::io::copy(&mut local, &mut discarded)).map(drop)
+        let discarding = async {
+            while let Some(batches) = reader.read(&mut local).await {
+                farewell().discard(batches, format)?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(sending, discarding).map(drop)
     }
 
     async fn forward(
         &self,
+        reader: &mut BatchReader,
         local: &mut ReadHalf<'_>,
         remote: &mut (impl AsyncWrite + Unpin),
         output: &mut Output,
         share: &mut Share<'_>,
     ) -> io::Result<()> {
-        let mut reader = BatchReader::default();
         let opened = Instant::now();
         let mut last_read = opened;
         let mut next_release = Duration::ZERO;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
+use zenoh_protocol::network::interest::InterestMode;
 use zenoh_protocol::network::{Declare, NetworkBody, NetworkMessage};
 
 use super::declarations;
@@ -33,6 +34,7 @@ pub(super) struct Inspector<'a> {
 pub(super) struct Direction {
     ids: KeyIds,
     neighbors: Neighbors,
+    pub(super) asks_for_tokens: bool,
 }
 
 impl<'a> Inspector<'a> {
@@ -68,7 +70,12 @@ impl<'a> Inspector<'a> {
             false => state.ids.renewal_if_exhausted(),
         });
         match message {
-            NetworkBody::Interest(interest) => Some(vec![key_ids::declined(interest)?]),
+            NetworkBody::Interest(interest) => {
+                state.asks_for_tokens |= self.tokens.is_some()
+                    && interest.mode == InterestMode::Current
+                    && interest.options.tokens();
+                Some(vec![key_ids::declined(interest)?])
+            }
             NetworkBody::OAM(states) if self.protection.hears_all_gossip => {
                 self.protection.discover(state.neighbors.read(states));
                 None
@@ -97,7 +104,7 @@ impl<'a> Inspector<'a> {
             }
             NetworkBody::Declare(declare) => {
                 let mut tokens = self.tokens.as_ref()?.lock().unpoisoned();
-                tokens.sent(declare, self.protection.awaits_return(), Instant::now()).map(messages)
+                tokens.sent(declare, self.protection.lacks_tokens(), Instant::now()).map(messages)
             }
             _ => None,
         }

@@ -10,7 +10,7 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 use super::budget::Budget;
 use super::gossip::Neighbor;
-use super::tokens::HOLD_TIME;
+use super::tokens::{HOLD_TIME, SETTLING_TIME};
 use crate::observer;
 use crate::options::{Mode, SessionOptions};
 use crate::unpoisoned::Unpoisoned;
@@ -44,8 +44,8 @@ pub(crate) struct Protection {
     /// in place of zenoh.
     pub(crate) hears_all_gossip: bool,
     pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
-    /// When the connections that are expected back were lost, by the id of the other session.
-    awaited: Mutex<HashMap<u128, Instant>>,
+    /// When the connections that are expected back were lost and have returned, by the id of the other session.
+    awaited: Mutex<HashMap<u128, (Instant, Option<Instant>)>>,
     /// Notified when the relay has closed the connection of a peer that is no node.
     pub(crate) peer_closed: Notify,
     pub(in crate::relay) turns_away: watch::Sender<bool>,
@@ -80,7 +80,7 @@ impl Protection {
 
     /// Holds the withdrawals of [tokens](super::tokens) for a moment, because this session is about to reconnect.
     pub(crate) fn await_return(&self, id: u128) {
-        self.awaited.lock().unpoisoned().insert(id, Instant::now());
+        self.awaited.lock().unpoisoned().insert(id, (Instant::now(), None));
     }
 
     /// Ends the wait for sessions whose process is gone.
@@ -88,9 +88,25 @@ impl Protection {
         self.awaited.lock().unpoisoned().retain(|id, _| !is_gone(*id));
     }
 
+    pub(super) fn note_return(&self, id: u128) {
+        self.awaited
+            .lock()
+            .unpoisoned()
+            .entry(id)
+            .and_modify(|(_, returned)| *returned = Some(Instant::now()));
+    }
+
+    /// Returns whether an awaited session may not have declared its tokens again. Later withdrawals have other causes.
+    pub(super) fn lacks_tokens(&self) -> bool {
+        let awaited = self.awaited.lock().unpoisoned();
+        awaited.values().any(|(lost, returned)| {
+            lost.elapsed() < HOLD_TIME && returned.is_none_or(|at| at.elapsed() < SETTLING_TIME)
+        })
+    }
+
     pub(super) fn awaits_return(&self) -> bool {
         let mut awaited = self.awaited.lock().unpoisoned();
-        awaited.retain(|_, lost| lost.elapsed() < HOLD_TIME);
+        awaited.retain(|_, (lost, _)| lost.elapsed() < HOLD_TIME);
         !awaited.is_empty()
     }
 

@@ -11,6 +11,8 @@ use zenoh_protocol::network::{Declare, DeclareBody, DeclareToken, Mapping, Undec
 
 /// The longest delay of a withdrawal.
 pub(super) const HOLD_TIME: Duration = Duration::from_secs(3);
+/// How long a new connection takes to declare its tokens. A router computes its routes after 100 ms.
+pub(super) const SETTLING_TIME: Duration = Duration::from_millis(400);
 
 /// Stands for a key, because many clients each know thousands of long ones.
 type KeyHash = u64;
