@@ -85,6 +85,31 @@ pub enum Direction {
 /// A key and its value, as returned by scans.
 pub type Row = (Bytes, Bytes);
 
+/// A row up to its first [payload](fjall::Payloads) that would take a further read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowStart {
+    /// The first bytes, which for most rows are all.
+    pub bytes: Bytes,
+    /// The length of the whole row.
+    pub len: usize,
+}
+
+impl RowStart {
+    /// Returns the number of bytes that are missing.
+    pub fn unread(&self) -> usize {
+        self.len - self.bytes.len()
+    }
+}
+
+impl From<Bytes> for RowStart {
+    fn from(bytes: Bytes) -> Self {
+        RowStart { len: bytes.len(), bytes }
+    }
+}
+
+/// Keys with the starts of their rows.
+pub type RowStarts<'a> = Box<dyn Iterator<Item = Result<(Bytes, RowStart)>> + Send + 'a>;
+
 /// Keys of [`Keyspace::Index`] whose first byte is below this belong to the data layer itself.
 pub const RESERVED_PREFIX_END: u8 = 0x20;
 
@@ -165,7 +190,7 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
     fn flush(&self) -> Result<()>;
 
     /// Rewrites the data, dropping deleted and overwritten rows that no view needs. Takes as long as reading
-    /// and writing all data once; reads and writes continue meanwhile.
+    /// and writing all data once, but needs free space only for one step; reads and writes continue meanwhile.
     fn compact(&self) -> Result<()>;
 
     /// Reclaims disk space that no longer holds data, without rewriting any. Existing views are unaffected.
@@ -184,6 +209,34 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
 pub trait DataView: Send + Sync {
     /// Returns the value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>>;
+
+    /// Like [`DataView::get`], but reads no large payload.
+    fn get_start(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<RowStart>> {
+        Ok(self.get(keyspace, key)?.map(RowStart::from))
+    }
+
+    /// Returns the value of a key from an offset on, and reads no large payload before it.
+    fn get_from(&self, keyspace: Keyspace, key: &[u8], offset: usize) -> Result<Option<Bytes>> {
+        Ok(self.get(keyspace, key)?.map(|row| row.slice(offset.min(row.len())..)))
+    }
+
+    /// Like [`DataView::scan`], but reads no large payload.
+    fn scan_starts<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<Bytes>,
+        to: Bound<Bytes>,
+        direction: Direction,
+    ) -> RowStarts<'a> {
+        Box::new(self.scan(keyspace, from, to, direction).map(|row| row.map(|(key, row)| (key, row.into()))))
+    }
+
+    /// Returns a stand-in for the concatenation of `before`, the row of a key of [`Keyspace::Data`], and `after`. It refers to
+    /// the payload of that row without reading it. It is valid only as a row of [`Keyspace::History`] in the batch that
+    /// directly follows this view. Returns `None` if the caller has to copy the row.
+    fn splice(&self, _before: &[u8], _key: &[u8], _after: &[u8]) -> Result<Option<Bytes>> {
+        Ok(None)
+    }
 
     /// Returns whether a key exists.
     fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {

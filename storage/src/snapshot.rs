@@ -4,6 +4,7 @@
 //! and checksum, so that a transfer can resume and a damaged frame can be identified. A snapshot exists once
 //! `finish` returns; until then it is a temporary file that the next open removes.
 
+pub mod checkpoint_stream;
 pub mod checkpoints;
 pub mod file;
 mod info;

@@ -8,6 +8,7 @@ use super::{
     CompositeStorage, DiskMeasurement, DiskSpace, Health, LogBackend, SnapshotBackend, Status, shard,
 };
 use crate::data::Keyspace;
+use crate::data::fjall::Reclaiming;
 use crate::disk::{Margin, Space};
 use crate::{Error, Result};
 
@@ -99,6 +100,11 @@ impl CompositeStorage {
             engine.set_withheld(measured.withheld);
         }
         Ok(measured)
+    }
+
+    /// Makes the data layer remove dead data until `wanted_bytes` are free beyond the reserve, and returns its state.
+    pub fn reclaim(&self, wanted_bytes: u64) -> Reclaiming {
+        self.engine.as_ref().map(|engine| engine.reclaim(wanted_bytes)).unwrap_or_default()
     }
 
     /// Refuses to create a replica in `replica_dir` if the existing replicas need the remaining inodes.

@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::composite::{DataBackend, Layers, is_damage, replica_files};
-use crate::data::fjall::{log_journal, salvage};
+use crate::data::fjall::{FjallData, log_journal, salvage};
 use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
@@ -72,13 +74,29 @@ impl DamagedReplica {
     /// # Errors
     /// Any error of the store, or any disk error except an unreadable sector.
     pub fn copy_rows(&self, into: &dyn ApplicationDataStorage) -> Result<Vec<Hole>> {
+        self.fill(into, salvage::read)
+    }
+
+    /// Like [`DamagedReplica::copy_rows`], but links the intact files.
+    pub(super) fn link_rows(&self, into: &FjallData) -> Result<Vec<Hole>> {
+        self.fill(into, |store, visit| {
+            let (meta, holes) = into.salvage(store)?;
+            meta.into_iter().try_for_each(|(key, row)| visit(Keyspace::Meta, key, row)).map(|()| holes)
+        })
+    }
+
+    fn fill(
+        &self,
+        into: &dyn ApplicationDataStorage,
+        read: impl FnOnce(&Path, &mut dyn FnMut(Keyspace, Bytes, Bytes) -> Result<()>) -> Result<Vec<Hole>>,
+    ) -> Result<Vec<Hole>> {
         let mut writer = BulkWriter::new(into);
         let store = self.dir.join("data");
         if self.layers.data == DataBackend::Memory || !store.exists() {
             return self.copy_snapshot(writer);
         }
         let mut position = None;
-        let mut holes = salvage::read(&store, &mut |keyspace, key, value| {
+        let mut holes = read(&store, &mut |keyspace, key, value| {
             if (keyspace, &key[..]) == (Keyspace::Meta, log_journal::POSITION) {
                 position = value[..].try_into().ok().map(u64::from_be_bytes);
                 return Ok(());
@@ -172,7 +190,7 @@ impl DamagedReplica {
             let mut from = None;
             while holes.is_empty() {
                 let (key, value) = match stream.row(keyspace) {
-                    Ok(Some((key, value))) => (bytes::Bytes::copy_from_slice(key), value.to_vec()),
+                    Ok(Some((key, value))) => (Bytes::copy_from_slice(key), value.to_vec()),
                     Ok(None) => break,
                     Err(error) if is_damage(&error) => {
                         let rest = Keyspace::ALL[keyspace.slot()..].iter();

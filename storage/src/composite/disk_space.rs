@@ -186,8 +186,13 @@ impl DiskMeasurement {
         left.checked_div(self.snapshot_copies).unwrap_or(u64::MAX)
     }
 
+    /// Returns the free space that values of this size need until they are merged.
+    pub fn space_for_values(bytes: u64) -> u64 {
+        bytes.saturating_mul(WRITE_COPIES)
+    }
+
     fn needed(&self, margin: Margin) -> Space {
-        let inflight = Space::bytes(self.inflight_bytes.saturating_mul(WRITE_COPIES));
+        let inflight = Space::bytes(Self::space_for_values(self.inflight_bytes));
         margin.space().plus(self.rewrite).plus(inflight)
     }
 }

@@ -3,6 +3,8 @@
 //! The copy is built in `salvage/`. Moving it to `salvaged/` commits it, and the next open of the storage completes the
 //! replacement: the old directory moves to `damaged/`, and the log of the group starts again. Each step can be repeated.
 
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,8 +14,9 @@ use crate::Result;
 use crate::aside;
 use crate::composite::damaged_replica::DamagedReplica;
 use crate::composite::{DataBackend, Layers, SHARDS, replica_files, shard};
-use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine, SnapshotCapableStorage};
-use crate::disk::dirs::sync_dir;
+use crate::data::hole::Hole;
+use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallData, FjallEngine, SnapshotCapableStorage};
+use crate::disk::dirs::{list_if_exists, sync_dir};
 use crate::disk::lenient::read_file;
 use crate::disk::{Disk, RealDisk};
 use crate::error::if_found;
@@ -29,6 +32,7 @@ const VOTE: &str = "vote";
 #[derive(Debug)]
 pub struct Staged {
     data: Arc<dyn SnapshotCapableStorage>,
+    store: Arc<FjallData>,
     dir: PathBuf,
 }
 
@@ -45,7 +49,16 @@ impl Staged {
             DataStoreOptions { cache_bytes: 4 << 20, write_buffer_bytes: 32 << 20, ..Default::default() };
         let data = FjallEngine::new(&options)?.open(&dir.join("data"))?;
         data.write_behind();
-        Ok(Staged { data, dir })
+        Ok(Staged { data: data.clone(), store: data, dir })
+    }
+
+    /// Like [`DamagedReplica::copy_rows`] into this store. On the file system of the replica, its intact files are linked, so
+    /// only the damaged ones need space.
+    ///
+    /// # Errors
+    /// See [`DamagedReplica::copy_rows`].
+    pub fn link_rows(&self, replica: &DamagedReplica) -> Result<Vec<Hole>> {
+        replica.link_rows(&self.store)
     }
 
     /// Returns the store.
@@ -115,6 +128,10 @@ pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Resul
         let Some((group, _)) = shard::replica_of(&name) else { continue };
         let (copy, replica) = (root.join(COMMITTED).join(&name), root.join(SHARDS).join(&name));
         if replica.exists() {
+            // These are intact, and would keep their space after the copy has replaced them.
+            let linked: HashSet<u64> = files(&copy)?.into_iter().map(|(_, inode)| inode).collect();
+            let mut shared = files(&replica)?.into_iter().filter(|(_, inode)| linked.contains(inode));
+            shared.try_for_each(|(path, _)| RealDisk.remove(&path))?;
             aside::move_aside(root, &replica)?;
         }
         wait_durable(|durable| {
@@ -134,6 +151,19 @@ pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Resul
         .iter()
         .filter(|dir| dir.exists())
         .try_for_each(|dir| aside::remove(dir))
+}
+
+/// Returns the files below a directory that have further links, with their inodes.
+fn files(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
+    let mut found = Vec::new();
+    for path in list_if_exists(dir)? {
+        match path.symlink_metadata() {
+            Ok(entry) if entry.is_dir() => found.extend(files(&path)?),
+            Ok(entry) if entry.nlink() > 1 => found.push((path, entry.ino())),
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
 /// Keeps a copy of a file that stays in use, unless one with its name is kept already.

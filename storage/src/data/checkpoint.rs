@@ -137,16 +137,16 @@ impl CheckpointManifest {
     }
 
     /// Writes the manifest durably, which completes the checkpoint.
-    pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
         replace_file(disk, dir, "MANIFEST.partial", MANIFEST, &self.encode())
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let body = serde_json::to_string_pretty(self).expect("a manifest is plain data with string keys");
         format!("{KIND} {VERSION} {:016x}\n{body}\n", xxh3_64(format!("{body}\n").as_bytes())).into_bytes()
     }
 
-    fn decode(path: &Path, bytes: &[u8]) -> Result<Self> {
+    pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<Self> {
         let damaged = || corrupt(path, "checkpoint manifest");
         let text = std::str::from_utf8(bytes).map_err(|_| damaged())?;
         let (head, body) = text.split_once('\n').ok_or_else(damaged)?;
@@ -175,6 +175,14 @@ impl CheckpointManifest {
 pub(super) fn describe(disk: &dyn Disk, dir: &Path, path: &str) -> Result<CheckpointFile> {
     let file = disk.open(&dir.join(path), OpenMode::Read)?;
     Ok(CheckpointFile { path: path.to_owned(), bytes: file.len()?, xxh3: hash(&*file)? })
+}
+
+/// Returns whether a file is readable and has this xxh3-128.
+pub(crate) fn has_checksum(path: &Path, xxh3: u128) -> bool {
+    crate::disk::RealDisk
+        .open(path, OpenMode::Read)
+        .and_then(|file| hash(&*file))
+        .is_ok_and(|found| found == xxh3)
 }
 
 fn hash(file: &dyn DiskFile) -> Result<u128> {

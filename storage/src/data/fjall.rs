@@ -2,7 +2,7 @@
 //!
 //! Each node has one [`FjallEngine`], whose shards share a block cache, a budget for their buffers and the worker
 //! threads. This module maintains these invariants:
-//! - Fjall only reads and merges tables. A batch goes to a journal and a `buffer`, which `write_behind` turns into
+//! - Fjall only reads tables, which `maintenance` merges. A batch goes to a journal and a `buffer`, which `write_behind` turns into
 //!   tables. Fjall's memtables hold only what it has replayed from a `legacy` journal.
 //! - All reads use the buffer, on top of a database snapshot.
 //! - Large payloads are in files of their own (`values`), which only a flush creates and releases.
@@ -28,12 +28,13 @@ mod inbox;
 mod inner;
 mod legacy;
 pub(crate) mod log_journal;
+mod maintenance;
 mod pointer;
+mod policy;
 mod restore;
 pub(crate) mod salvage;
 mod shared_space;
 mod store;
-mod tiers;
 mod values;
 mod view;
 pub(crate) mod workarounds;
@@ -42,6 +43,7 @@ mod write_buffers;
 
 pub use engine::FjallEngine;
 pub(crate) use examine::{Examined, corrupt_pointers, examine};
+pub use shared_space::Reclaiming;
 pub use store::FjallData;
 pub use values::{MAX_REFERENCES, Payloads};
 

@@ -60,7 +60,7 @@ pub enum Margin {
     Batch,
     /// A memtable flush, which waits; and any command, including a delete, which is rejected.
     Flush,
-    /// A merge of tables. It waits.
+    /// A step of a merge. It is abandoned, and repeated later.
     Merge,
     /// A snapshot file, a checkpoint or an import. It fails, and can start again.
     Snapshot,

@@ -34,6 +34,11 @@ pub(crate) fn note_of(checkpoint: &Path) -> PathBuf {
     note.into()
 }
 
+/// Returns whether a checkpoint has its note.
+pub fn is_complete(checkpoint: &Path) -> bool {
+    note_of(checkpoint).exists()
+}
+
 fn encode(meta: &SnapshotMeta) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     bytes.extend(codec::encode(meta));

@@ -12,7 +12,8 @@ use super::{Call, LayerMeter};
 use crate::Result;
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
-    DataView, Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
+    DataView, Direction, Durability, Keyspace, Row, RowStart, RowStarts, SnapshotCapableStorage, WriteBatch,
+    Writer,
 };
 use crate::log::RaftLogStorage;
 use crate::unwind::fatal;
@@ -130,11 +131,54 @@ struct MeteredView {
     meter: LayerMeter,
 }
 
+impl MeteredView {
+    /// Rows are read lazily, so only the start of the scan is timed.
+    fn counted<'a, T: 'a>(
+        &'a self,
+        scan: impl FnOnce() -> Scan<'a, T>,
+        bytes: fn(&T) -> usize,
+    ) -> Scan<'a, T> {
+        let mut rows = self.meter.run_read(|| Ok(scan())).into_iter().flatten();
+        Box::new(std::iter::from_fn(move || fatal(|| rows.next())).inspect(move |row| match row {
+            Ok((key, value)) => self.meter.counters().read((key.len() + bytes(value)) as u64),
+            Err(error) => self.meter.note(Call::Read, error),
+        }))
+    }
+}
+
+type Scan<'a, T> = Box<dyn Iterator<Item = Result<(Bytes, T)>> + Send + 'a>;
+
 impl DataView for MeteredView {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         let value = self.meter.run_read(|| self.inner.get(keyspace, key))?;
         self.meter.counters().read(value.as_ref().map_or(0, Bytes::len) as u64);
         Ok(value)
+    }
+
+    fn get_start(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<RowStart>> {
+        let start = self.meter.run_read(|| self.inner.get_start(keyspace, key))?;
+        self.meter.counters().read(start.as_ref().map_or(0, |start| start.bytes.len()) as u64);
+        Ok(start)
+    }
+
+    fn get_from(&self, keyspace: Keyspace, key: &[u8], offset: usize) -> Result<Option<Bytes>> {
+        let rest = self.meter.run_read(|| self.inner.get_from(keyspace, key, offset))?;
+        self.meter.counters().read(rest.as_ref().map_or(0, Bytes::len) as u64);
+        Ok(rest)
+    }
+
+    fn splice(&self, before: &[u8], key: &[u8], after: &[u8]) -> Result<Option<Bytes>> {
+        self.meter.run_read(|| self.inner.splice(before, key, after))
+    }
+
+    fn scan_starts<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<Bytes>,
+        to: Bound<Bytes>,
+        direction: Direction,
+    ) -> RowStarts<'a> {
+        self.counted(|| self.inner.scan_starts(keyspace, from, to, direction), |start| start.bytes.len())
     }
 
     fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
@@ -155,14 +199,7 @@ impl DataView for MeteredView {
         to: Bound<Bytes>,
         direction: Direction,
     ) -> Box<dyn Iterator<Item = Result<Row>> + Send + 'a> {
-        // Rows are read lazily, so only the start of the scan is timed.
-        let rows = self.meter.run_read(|| Ok(self.inner.scan(keyspace, from, to, direction)));
-        let mut rows = rows.into_iter().flatten();
-        let rows = std::iter::from_fn(move || fatal(|| rows.next()));
-        Box::new(rows.inspect(|row| match row {
-            Ok((key, value)) => self.meter.counters().read((key.len() + value.len()) as u64),
-            Err(error) => self.meter.note(Call::Read, error),
-        }))
+        self.counted(|| self.inner.scan(keyspace, from, to, direction), Bytes::len)
     }
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {

@@ -3,16 +3,18 @@
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
-use fjall::Snapshot;
+use fjall::{Readable, Snapshot};
 use imbl::OrdMap;
 
 use super::values::ledger::Ledger;
-use super::values::{KEYSPACES, ValueFiles};
+use super::values::{self, KEYSPACES, ValueFiles};
 use super::workarounds::trees::Trees;
 use crate::Result;
 use crate::data::{Keyspace, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 
+/// The number of rows of a keyspace that an estimate looks up.
+const SAMPLED_ROWS: usize = 128;
 /// Memory overhead of a row: two handles in a half-full node of the map, and their reference counts.
 const ROW_OVERHEAD_BYTES: u64 = 160;
 
@@ -59,9 +61,15 @@ impl State {
         Ok(Arc::new(State { active: Buffer::default(), sealed: None, snapshot, values }))
     }
 
-    /// Returns a row of the snapshot as it was written.
-    pub(super) fn resolve(&self, trees: &Trees, keyspace: Keyspace, stored: Bytes) -> Result<Bytes> {
-        self.values.resolve(Ledger { trees, snapshot: &self.snapshot }, keyspace, stored)
+    /// Returns a row of the snapshot as it was written, from an offset on.
+    pub(super) fn resolve(
+        &self,
+        trees: &Trees,
+        keyspace: Keyspace,
+        stored: Bytes,
+        from: usize,
+    ) -> Result<Bytes> {
+        self.values.resolve(Ledger { trees, snapshot: &self.snapshot }, keyspace, stored, from)
     }
 
     /// Returns the changes that override the snapshot, oldest first.
@@ -80,6 +88,23 @@ impl State {
         let mut rows =
             KEYSPACES.into_iter().flat_map(|keyspace| self.active.changes[keyspace.slot()].values());
         self.values.count() > 0 && rows.any(Option::is_none)
+    }
+
+    /// Estimates the stored bytes that the next flush makes dead, from a sample of its rows.
+    pub(super) fn replaced_bytes(&self, trees: &Trees, tombstone_bytes: u64) -> u64 {
+        let of = |keyspace: Keyspace| {
+            let changes = &self.active.changes[keyspace.slot()];
+            // An odd step meets both the heads and the values of objects.
+            let step = (changes.len() / SAMPLED_ROWS) | 1;
+            let sample = changes.iter().step_by(step).filter_map(|(key, change)| {
+                let stored = self.snapshot.get(&trees.keyspaces[keyspace.slot()], key).ok()??;
+                let tombstone =
+                    if keyspace == Keyspace::Data && change.is_none() { tombstone_bytes } else { 0 };
+                Some(values::start(keyspace, Bytes::copy_from_slice(&stored))?.len as u64 + tombstone)
+            });
+            sample.sum::<u64>() * step as u64
+        };
+        KEYSPACES.into_iter().map(of).sum()
     }
 
     fn renew_snapshot(&mut self, trees: &Trees) -> Arc<Snapshot> {

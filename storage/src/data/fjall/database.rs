@@ -4,24 +4,21 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use fjall::compaction::filter::Factory;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, Snapshot};
 
-use super::shared_space::{SharedSpace, merge_bytes};
-use super::tiers::MERGE_RUNS;
+use super::shared_space::SharedSpace;
 use super::values::{Payloads, ValueFiles};
 use super::workarounds::cache::SharedCache;
 use super::workarounds::current_dir::check_current_dir;
 use super::workarounds::layout::tree_bytes;
-use super::workarounds::merge_watch::MergeWatch;
-use super::workarounds::merges::Rules;
-use super::workarounds::shared_workers::{Member, SharedWorkers, without_workers};
+use super::workarounds::shared_workers::{SharedWorkers, without_workers};
 use super::workarounds::trees::Trees;
-use super::workarounds::{journal, rotation, tables, version_files};
-use super::{engine_error, name};
+use super::workarounds::{journal, rotation, tables, version_files, versions};
+use super::{engine_error, name, policy};
 use crate::Result;
 use crate::data::Keyspace;
+use crate::disk::dirs::remove_dir;
 
 /// Maximum number of open tables per database. A node has hundreds of databases.
 const OPEN_FILES: usize = 128;
@@ -34,14 +31,12 @@ const MAX_RUNS: usize = 128;
 pub(super) struct Workers {
     pub(super) flushes: SharedWorkers,
     pub(super) merges: SharedWorkers,
-    /// Set once versions before 0.4 are excluded, which also allows [`Rules::may_stack`].
+    /// Set once versions before 0.4 are excluded.
     pub(super) payloads: Arc<OnceLock<Payloads>>,
 }
 
 /// A database and its four keyspaces.
 pub(super) struct Database {
-    /// The second job runs the small merges while the first runs a large one.
-    merges: [Member; 2],
     trees: Trees,
     space: Arc<SharedSpace>,
     payloads: Arc<OnceLock<Payloads>>,
@@ -66,38 +61,15 @@ impl Database {
         tables::undo(path)?;
         version_files::check_versions(path)?;
         version_files::check_trees(path, Keyspace::ALL.len())?;
-        let watch: Arc<dyn Factory> = Arc::new(MergeWatch { space: space.clone(), path: path.to_owned() });
-        let builder = without_workers(Fjall::builder(path))
-            .max_cached_files(Some(OPEN_FILES))
-            .with_compaction_filter_factories(Arc::new(move |_| Some(watch.clone())));
+        let builder = without_workers(Fjall::builder(path)).max_cached_files(Some(OPEN_FILES));
         let db = cache.open(builder).map_err(fail)?;
         let [data, index, history, meta] =
             Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), || keyspace_options(keyspace)));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees::new(path, keyspaces, db);
-        let merges = std::array::from_fn(|_| {
-            let (trees, space, payloads) = (trees.clone(), space.clone(), shared.payloads.clone());
-            shared.merges.add(move || {
-                trees.merge_all(|| Rules {
-                    max_bytes: space.max_merge_bytes(&trees.path),
-                    may_stack: payloads.get().is_some(),
-                })
-            })
-        });
-        Ok(Arc::new(Database { merges, trees, space: space.clone(), payloads: shared.payloads.clone() }))
-    }
-
-    /// Fails once a merge has failed.
-    pub(super) fn check(&self) -> Result<()> {
-        self.merges.iter().try_for_each(Member::check)
-    }
-
-    /// Asks the shared workers to merge the new tables, if there are enough.
-    pub(super) fn merge_soon(&self) {
-        if self.trees.unmerged_runs() >= MERGE_RUNS {
-            self.merges.iter().for_each(Member::wake);
-        }
+        remove_dir(&path.join(versions::SCRATCH_DIR))?;
+        Ok(Arc::new(Database { trees, space: space.clone(), payloads: shared.payloads.clone() }))
     }
 
     pub(super) fn payloads(&self) -> Option<Payloads> {
@@ -130,17 +102,18 @@ impl Database {
             + self.trees.memtable_bytes()
     }
 
-    /// Returns the maximum output size of the largest table merge, with that of rewriting the value files.
-    pub(super) fn merge_bytes(&self, values: &ValueFiles) -> u64 {
-        merge_bytes(
-            self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0) + values.bytes,
-        )
+    /// Returns the free space that a step of the maintenance needs.
+    pub(super) fn step_bytes(&self, values: &ValueFiles) -> u64 {
+        let trees = Keyspace::ALL.map(|keyspace| self.trees.sizes(keyspace));
+        trees
+            .into_iter()
+            .map(|(bytes, largest)| policy::reserve(bytes, largest))
+            .fold(values.largest_bytes(), u64::max)
     }
 
     /// Returns whether there is enough disk space to flush all memtables, and a buffer of this size.
     pub(super) fn has_space_to_flush(&self, buffer_bytes: u64) -> bool {
         if self.trees.unmerged_runs() >= MAX_RUNS {
-            self.merge_soon();
             return false;
         }
         self.space.fits_flush(self.path(), self.trees.memtable_bytes() + buffer_bytes)

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use super::database::{Database, Workers};
 use super::generation::Generation;
-use super::shared_space::SharedSpace;
+use super::shared_space::{Reclaiming, SharedSpace};
 use super::workarounds::cache::SharedCache;
 use super::workarounds::empty::EmptyDatabase;
 
@@ -87,7 +87,7 @@ impl FjallEngine {
         self.buffers.pending_bytes()
     }
 
-    /// Lets the stores write less, by value files and a layout of tables that versions before 0.4 must not find.
+    /// Lets the stores write less, by value files, which versions before 0.4 must not find.
     pub fn exclude_earlier_versions(&self, payloads: Payloads) {
         self.shared_workers.payloads.get_or_init(|| payloads);
     }
@@ -119,9 +119,16 @@ impl FjallEngine {
         self.buffers.pending_bytes()
     }
 
-    /// Returns how much the largest table merge may write before it can remove its inputs.
+    /// Returns the free space that must remain for the next step of a merge.
     pub fn merge_bytes(&self) -> u64 {
-        self.buffers.merge_bytes()
+        self.space.unused_reserve()
+    }
+
+    /// Makes the maintenance remove dead data until `wanted_bytes` are free beyond [`FjallEngine::keep_free`], and
+    /// returns its state.
+    pub fn reclaim(&self, wanted_bytes: u64) -> Reclaiming {
+        self.space.set_missing(wanted_bytes);
+        self.space.reclaiming()
     }
 
     /// Creates an empty database in a directory that does not exist. The parent directory is not synced.
@@ -145,9 +152,7 @@ impl FjallEngine {
 
     /// Makes a database ready to serve a store.
     pub(super) fn generation(&self, number: u64, database: Arc<Database>) -> Result<Arc<Generation>> {
-        // The previous process may have exited before a merge.
-        database.merge_soon();
-        Generation::new(number, database, self.buffers.inbox().clone(), &self.shared_workers.flushes)
+        Generation::new(number, database, self.buffers.inbox().clone(), &self.shared_workers)
     }
 
     /// Opens the database of a checkpoint, which all concurrent readers share.

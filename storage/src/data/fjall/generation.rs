@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::buffer::{Published, State};
-use super::database::Database;
+use super::database::{Database, Workers};
 use super::inbox::Inbox;
-use super::workarounds::shared_workers::{Member, SharedWorkers};
+use super::maintenance::Maintenance;
+use super::policy::tiers::MERGE_RUNS;
+use super::workarounds::shared_workers::Member;
 use super::write_behind::WriteBehind;
 use crate::{Error, Result};
 
@@ -17,6 +19,9 @@ pub(super) struct Generation {
     pub(super) number: u64,
     /// The job that flushes the buffer.
     flushes: Member,
+    /// The job that runs `maintenance`.
+    steps: Member,
+    maintenance: Arc<Maintenance>,
     writes: Arc<WriteBehind>,
     published: Arc<Published>,
     db: Arc<Database>,
@@ -46,19 +51,27 @@ impl Generation {
         number: u64,
         db: Arc<Database>,
         inbox: Arc<Inbox>,
-        workers: &SharedWorkers,
+        workers: &Workers,
     ) -> Result<Arc<Self>> {
         let directory = Directory { path: db.path().to_owned(), retired: AtomicBool::new(false), inbox };
         let published = Published::new(db.trees())?;
         published.get().values.remove_unlisted(db.path())?;
         let writes = Arc::new(WriteBehind::new(db.clone(), published.clone())?);
+        let maintenance = Arc::new(Maintenance::new(db.clone(), published.clone(), writes.clone()));
+        let maintained = maintenance.clone();
+        let steps = workers.merges.add(move || maintained.run());
+        writes.on_many_runs(steps.waker());
+        // The previous process may have exited before a merge.
+        if db.trees().unmerged_runs() >= MERGE_RUNS {
+            steps.wake();
+        }
         let flushed = writes.clone();
-        let flushes = workers.add(move || match flushed.flush_requested() {
+        let flushes = workers.flushes.add(move || match flushed.flush_requested() {
             // The write-buffer thread asks again while the store is open.
             Err(Error::Full { .. } | Error::Closed) => Ok(()),
             outcome => outcome,
         });
-        Ok(Arc::new(Generation { number, flushes, writes, published, db, directory }))
+        Ok(Arc::new(Generation { number, flushes, steps, maintenance, writes, published, db, directory }))
     }
 
     pub(super) fn db(&self) -> &Database {
@@ -106,18 +119,25 @@ impl Generation {
         self.db.size_bytes() + state.values.bytes + state.bytes()
     }
 
-    /// Rewrites the value files and all tables, dropping data that no view needs, and removes the old ones.
-    pub(super) fn compact(&self) -> Result<()> {
-        self.writes.compact_values()?;
-        self.release_tables();
-        self.db.trees().compact()?;
-        self.release_tables();
-        Ok(())
+    pub(super) fn maintenance(&self) -> &Maintenance {
+        &self.maintenance
+    }
+
+    /// Asks a worker to run the steps that are due.
+    pub(super) fn maintain_soon(&self) {
+        self.steps.wake();
     }
 
     /// Schedules the directory for removal when the last reference is dropped.
     pub(super) fn retire(&self) {
+        self.maintenance.stop();
         self.directory.retired.store(true, Ordering::Release);
+    }
+}
+
+impl Drop for Generation {
+    fn drop(&mut self) {
+        self.maintenance.stop();
     }
 }
 

@@ -46,6 +46,13 @@ impl FjallImport {
         Ok(FjallImport { store, number, path, database, progress: Progress::Empty })
     }
 
+    /// Finishes the import with the files that `fill` adds to the empty database.
+    pub(super) fn fill<T>(mut self, fill: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
+        let filled = fill(self.database())?;
+        self.progress = Progress::Complete;
+        Box::new(self).finish().map(|()| filled)
+    }
+
     fn remove(&self) {
         if let Err(error) = remove_dir(&self.path) {
             tracing::warn!(%error, "failed to remove an unfinished import; it stays until the next start");

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::engine::FjallEngine;
 use super::generation::Generation;
-use super::pointer;
+use super::{pointer, values};
 
 use crate::data::statistics::Operations;
 use crate::data::{Durability, Keyspace, WriteBatch, WriterLock};
@@ -90,6 +90,7 @@ impl Inner {
         let _gate = self.gate.lock().unpoisoned();
         let taken = self.serving.write().unpoisoned().take();
         let Some(generation) = taken else { return Ok(()) };
+        generation.maintenance().stop();
         let open_stores = self.engine.buffers.deregister(&generation);
         if self.poison.get().is_some() {
             // After a failed write or sync, data may be in memory but not on disk. Do not record a clean
@@ -102,7 +103,10 @@ impl Inner {
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         batch.validate()?;
         for (keyspace, key, value) in &batch.operations {
-            super::values::check_unreserved(*keyspace, key, value.as_deref().unwrap_or_default())?;
+            let value = value.as_deref().unwrap_or_default();
+            if !(values::is_spliced(*keyspace, value) && self.writable()?.writes().takes_references()) {
+                values::check_unreserved(*keyspace, key, value)?;
+            }
         }
         let bytes = batch.bytes();
         let rows = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Data).count();

@@ -1,26 +1,28 @@
 //! The free disk space shared by the databases of a node.
 //!
 //! Once one of its files fails to grow, fjall rejects all writes until it is reopened. Writes therefore wait
-//! here until they fit. Batches have priority, then memtables, then table merges, which can wait longest.
-//! Merges also run one at a time while there is not enough space for all of them, so only the size of the
-//! largest must be kept free.
+//! here until they fit. A step of the maintenance never waits: it [claims](SharedSpace::claim) space for its output,
+//! or is postponed.
 //!
 //! Nothing waits until [`SharedSpace::hold_back`] is called: a standalone store returns the disk's error
 //! instead.
 
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use super::policy::NodeSpace;
 use crate::disk::{Disk, Margin, RealDisk, Space};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// What the flush of one memtable creates: a table, a version of its tree, and a temporary file.
 const FLUSH_INODES: u64 = 3;
-/// The most space that is reserved for a merge. A larger merge starts only if the disk has ample space.
-const LARGEST_MERGE: u64 = 1 << 30;
+/// The most steps whose inputs are tracked until their removal. Each takes a file descriptor.
+const TRACKED_STEPS: usize = 32;
 /// Interval at which waiting writes poll the free space.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -37,17 +39,78 @@ pub(super) struct SharedSpace {
     queued_flushes: AtomicU64,
     /// Set when a write is waiting for disk space.
     wanted: AtomicBool,
-    merges: Mutex<Merges>,
+    /// Set when a step has found no space.
+    postponed: AtomicBool,
+    /// What refused writes need, beyond the reserved bytes.
+    missing: AtomicU64,
+    stores: Mutex<Stores>,
+    steps: Mutex<Steps>,
+    /// Set on shutdown: nothing waits any longer.
+    stopped: Mutex<bool>,
     changed: Condvar,
 }
 
+/// The totals of all stores, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Stores {
+    pub(super) stored: u64,
+    pub(super) dead: u64,
+    /// The part of `dead` in the stores that have further steps.
+    pub(super) reclaimable: u64,
+    pub(super) unflushed: u64,
+    /// What the largest step needs.
+    pub(super) reserve: u64,
+}
+
+/// The state of the maintenance of a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reclaiming {
+    /// An estimate of the overwritten and deleted data.
+    pub dead_bytes: u64,
+    /// The part of it that is being removed.
+    pub pending_bytes: u64,
+    /// Whether a step has lacked space since the last call. Replacing a checkpoint frees the inputs of earlier steps.
+    pub is_postponed: bool,
+}
+
+/// The output of the steps whose inputs still exist.
 #[derive(Debug, Default)]
-struct Merges {
-    count: usize,
-    /// Maximum total output of the running merges.
+struct Steps {
+    running_bytes: u64,
+    /// An input of each complete step, which a view or a checkpoint may keep.
+    complete: Vec<(File, u64)>,
+}
+
+impl Steps {
+    fn bytes(&mut self) -> u64 {
+        self.complete.retain(|(input, _)| input.metadata().is_ok_and(|file| file.nlink() > 0));
+        self.running_bytes + self.complete.iter().map(|(_, bytes)| bytes).sum::<u64>()
+    }
+}
+
+/// The space for the output of a step.
+pub(crate) struct Claim<'a> {
+    space: &'a SharedSpace,
     bytes: u64,
-    /// Set on shutdown: nothing waits any longer.
-    stopped: bool,
+}
+
+impl Claim<'_> {
+    /// Extends the claim until an input of the step is removed.
+    pub(super) fn keep_until_removed(self, input: Option<&Path>) {
+        if let Some(input) = input.filter(|_| self.space.is_watched()).and_then(|path| File::open(path).ok())
+        {
+            let complete = &mut self.space.steps.lock().unpoisoned().complete;
+            let joined = if complete.len() < TRACKED_STEPS { 0 } else { complete.remove(0).1 };
+            complete.push((input, self.bytes + joined));
+        }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.space.steps.lock().unpoisoned().running_bytes -= self.bytes;
+    }
 }
 
 /// Returns the reported free space at `path`, or unlimited if the file system does not report it.
@@ -77,15 +140,23 @@ impl SharedSpace {
         self.queued_flushes.store(count, Ordering::Relaxed);
     }
 
-    /// Returns the size up to which a merge may be extended.
-    pub(super) fn max_merge_bytes(&self, path: &Path) -> u64 {
-        let withheld = self.withheld_bytes.load(Ordering::Relaxed);
-        LARGEST_MERGE.max(free(path).bytes.saturating_sub(withheld) / 2)
+    /// Sets what refused writes need.
+    pub(super) fn set_missing(&self, bytes: u64) {
+        self.missing.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_stores(&self, stores: Stores) {
+        *self.stores.lock().unpoisoned() = stores;
+    }
+
+    /// Returns whether a node watches the free space.
+    pub(super) fn is_watched(&self) -> bool {
+        self.holds_back.load(Ordering::Relaxed)
     }
 
     /// Returns whether the node is stopping.
     pub(super) fn is_stopped(&self) -> bool {
-        self.merges().stopped
+        *self.stopped.lock().unpoisoned()
     }
 
     /// Returns whether there are enough inodes for a checkpoint of `tables` tables. A checkpoint needs hardly
@@ -104,7 +175,7 @@ impl SharedSpace {
 
     /// Fails all current and future waits, because the node is stopping.
     pub(super) fn stop(&self) {
-        self.merges().stopped = true;
+        *self.stopped.lock().unpoisoned() = true;
         self.changed.notify_all();
     }
 
@@ -113,8 +184,8 @@ impl SharedSpace {
         self.wanted.swap(false, Ordering::Relaxed)
     }
 
-    fn merges(&self) -> MutexGuard<'_, Merges> {
-        self.merges.lock().unpoisoned()
+    fn free_bytes(&self, path: &Path) -> u64 {
+        free(path).bytes.saturating_sub(self.withheld_bytes.load(Ordering::Relaxed))
     }
 
     fn fits(&self, path: &Path, needed: Space) -> bool {
@@ -131,9 +202,9 @@ impl SharedSpace {
         self.fits(path, Margin::Flush.space().plus(Space { bytes, inodes }))
     }
 
-    /// Returns whether `bytes` can be rewritten now.
-    pub(super) fn fits_rewrite(&self, path: &Path, bytes: u64) -> bool {
-        self.fits(path, Margin::Merge.space().plus(Space::bytes(bytes)))
+    /// Returns whether a step may go on writing.
+    pub(super) fn fits_step(&self, path: &Path) -> bool {
+        self.fits(path, Margin::Merge.space())
     }
 
     /// Waits until a batch of `bytes` bytes can be written.
@@ -151,10 +222,10 @@ impl SharedSpace {
             return true;
         }
         tracing::warn!(path = %path.display(), bytes = needed.bytes, inodes = needed.inodes, "a write is waiting for disk space");
-        let mut merges = self.merges();
-        while !merges.stopped {
+        let mut stopped = self.stopped.lock().unpoisoned();
+        while !*stopped {
             self.wanted.store(true, Ordering::Relaxed);
-            merges = self.changed.wait_timeout(merges, PAUSE).unpoisoned().0;
+            stopped = self.changed.wait_timeout(stopped, PAUSE).unpoisoned().0;
             if self.fits(path, needed) {
                 tracing::info!(path = %path.display(), "disk space is available again, the write continues");
                 return true;
@@ -163,57 +234,78 @@ impl SharedSpace {
         false
     }
 
-    /// Waits until a merge of `bytes` bytes fits in addition to those in progress. Never waits if no other
-    /// merge is running.
-    pub(super) fn begin_merge(&self, path: &Path, bytes: u64) {
-        let mut merges = self.merges();
-        let needed = Margin::Merge.space().plus(Space::bytes(bytes));
-        while merges.count > 0 && !merges.stopped && !self.fits(path, needed.plus(Space::bytes(merges.bytes)))
-        {
-            merges = self.changed.wait_timeout(merges, PAUSE).unpoisoned().0;
+    pub(super) fn measure(&self, path: &Path) -> NodeSpace {
+        let Stores { stored, dead, .. } = *self.stores.lock().unpoisoned();
+        let needed = self.kept.load(Ordering::Relaxed).saturating_add(self.missing.load(Ordering::Relaxed));
+        NodeSpace { spare: self.free_bytes(path).saturating_sub(needed), stored, dead }
+    }
+
+    /// Returns the part of the reserve that no step is using. Clients are thus not refused because of a step.
+    pub(super) fn unused_reserve(&self) -> u64 {
+        let reserve = self.stores.lock().unpoisoned().reserve;
+        reserve.saturating_sub(self.steps.lock().unpoisoned().bytes())
+    }
+
+    /// Returns how much a new step may write.
+    pub(super) fn step_budget(&self, path: &Path) -> u64 {
+        self.budget_beside(&mut self.steps.lock().unpoisoned(), path)
+    }
+
+    /// Together, the steps get the reserve and a third of what clients could still fill. They leave what deletes and
+    /// checkpoints need.
+    fn budget_beside(&self, steps: &mut Steps, path: &Path) -> u64 {
+        let Stores { reserve, unflushed, .. } = *self.stores.lock().unpoisoned();
+        let (claimed, free) = (steps.bytes(), self.free_bytes(path));
+        let spare = free.saturating_sub(self.kept.load(Ordering::Relaxed));
+        let allowed = reserve.saturating_add(spare / 2).saturating_sub(claimed);
+        allowed.min(free.saturating_sub(Margin::Log.space().bytes + unflushed + steps.running_bytes))
+    }
+
+    /// Returns `None` if the output of a step does not fit now. An eighth more is granted, because the free space has
+    /// changed since the step was chosen.
+    pub(super) fn claim(&self, path: &Path, bytes: u64) -> Option<Claim<'_>> {
+        let mut steps = self.steps.lock().unpoisoned();
+        if bytes - bytes / 8 > self.budget_beside(&mut steps, path) {
+            self.note_postponed();
+            return None;
         }
-        merges.count += 1;
-        merges.bytes += bytes;
+        steps.running_bytes += bytes;
+        Some(Claim { space: self, bytes })
     }
 
-    pub(super) fn end_merge(&self, bytes: u64) {
-        let mut merges = self.merges();
-        merges.count -= 1;
-        merges.bytes -= bytes;
-        drop(merges);
-        self.changed.notify_all();
+    pub(super) fn note_postponed(&self) {
+        self.postponed.store(true, Ordering::Relaxed);
     }
-}
 
-/// Returns the maximum output of a merge of tables whose total size is `tables` bytes.
-pub(super) fn merge_bytes(tables: u64) -> u64 {
-    tables.min(LARGEST_MERGE)
+    pub(super) fn reclaiming(&self) -> Reclaiming {
+        let Stores { dead, reclaimable, .. } = *self.stores.lock().unpoisoned();
+        Reclaiming {
+            dead_bytes: dead,
+            pending_bytes: reclaimable,
+            is_postponed: self.postponed.swap(false, Ordering::Relaxed),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
-    fn merges_run_sequentially_when_space_is_insufficient_for_both() {
-        let (dir, space) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
+    fn a_step_holds_the_reserve_until_the_last_link_to_its_input_is_removed() {
+        let (dir, space) = (tempfile::tempdir().unwrap(), SharedSpace::default());
+        let [input, link] = ["input", "link"].map(|name| dir.path().join(name));
+        std::fs::write(&input, "").and_then(|()| std::fs::hard_link(&input, &link)).unwrap();
         space.hold_back();
-        let most = free(dir.path()).bytes;
-        space.begin_merge(dir.path(), most);
-        std::thread::scope(|scope| {
-            let second = scope.spawn(|| space.begin_merge(dir.path(), 1));
-            let deadline = std::time::Instant::now() + 3 * PAUSE;
-            while std::time::Instant::now() < deadline {
-                assert!(!second.is_finished());
-                std::thread::yield_now();
-            }
-            space.end_merge(most);
-            second.join().unwrap();
-        });
-        let merges = space.merges();
-        assert_eq!((merges.count, merges.bytes), (1, 1));
+        space.keep(u64::MAX);
+        space.set_stores(Stores { reserve: 100, ..Stores::default() });
+        let first = space.claim(dir.path(), 70).unwrap();
+        assert!(space.claim(dir.path(), 70).is_none() && space.reclaiming().is_postponed);
+        first.keep_until_removed(Some(&input));
+        std::fs::remove_file(input).unwrap();
+        assert_eq!((space.step_budget(dir.path()), space.unused_reserve()), (30, 30));
+        std::fs::remove_file(link).unwrap();
+        assert!(space.claim(dir.path(), 70).is_some());
     }
 
     #[test]

@@ -14,6 +14,7 @@ use super::view::FjallView;
 use super::workarounds::journal;
 use super::write_behind::IDLE_REPLAY_BYTES;
 use super::{checkpoint, legacy, pointer, pointer::generation_dir, restore};
+use crate::data::hole::Hole;
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,
@@ -76,6 +77,12 @@ impl FjallData {
             self.inner.engine.buffers.deregister(&generation);
             generation.retire();
         }
+    }
+
+    /// Replaces the data with the readable rows of a damaged store, whose intact files are linked. The rows of
+    /// [`Keyspace::Meta`] are returned instead.
+    pub(crate) fn salvage(&self, damaged: &Path) -> Result<(Vec<crate::data::Row>, Vec<Hole>)> {
+        FjallImport::new(self.inner.clone())?.fill(|database| super::salvage::link(damaged, database))
     }
 
     fn open(engine: Arc<FjallEngine>, dir: &Path) -> Result<Arc<Self>> {
@@ -264,7 +271,7 @@ impl ApplicationDataStorage for FjallData {
 
     fn compact(&self) -> Result<()> {
         self.flush()?;
-        self.inner.writable()?.compact()
+        self.inner.writable()?.maintenance().compact()
     }
 
     fn give_back(&self) -> Result<()> {

@@ -15,8 +15,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 pub(super) use self::file::DIR;
 use self::file::ValueFile;
@@ -25,8 +26,8 @@ pub(super) use self::garbage::Collect;
 use self::ledger::{FileRecord, Ledger};
 pub(super) use self::row::KEYSPACES;
 use self::row::Reference;
-use crate::data::Keyspace;
 use crate::data::checkpoint::CheckpointFile;
+use crate::data::{Keyspace, RowStart};
 use crate::disk::dirs::list_if_exists;
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
@@ -87,17 +88,52 @@ impl ValueFiles {
 
     /// Returns how many bytes the next rewrite copies, if one is due.
     pub(super) fn next_rewrite_bytes(&self, collect: Collect) -> Option<u64> {
-        let records = Vec::from_iter(self.records());
+        let records = self.candidates(collect);
         Some(records[garbage::next_rewrite(&records, collect)?].iter().map(|file| file.live_bytes).sum())
     }
 
-    /// Returns a row as it was written.
-    pub(super) fn resolve(&self, ledger: Ledger<'_>, keyspace: Keyspace, stored: Bytes) -> Result<Bytes> {
+    pub(super) fn dead_bytes(&self) -> u64 {
+        self.records().map(|it| it.bytes - it.live_bytes).sum()
+    }
+
+    /// Returns the most that the rewrite of one file copies.
+    pub(super) fn largest_bytes(&self) -> u64 {
+        self.records().map(|it| it.live_bytes).max().unwrap_or(0)
+    }
+
+    /// Returns the records by which a rewrite is chosen. A damaged file looks full and large, except to a compaction.
+    fn candidates(&self, collect: Collect) -> Vec<FileRecord> {
+        let candidate = |(record, file): &(FileRecord, Arc<ValueFile>)| match collect {
+            Collect::For(_) if file.is_damaged.load(Ordering::Relaxed) => {
+                let bytes = record.bytes.max(garbage::SMALL_BYTES);
+                FileRecord { bytes, live_bytes: bytes, ..*record }
+            }
+            _ => *record,
+        };
+        self.files.values().map(candidate).collect()
+    }
+
+    /// Returns a row as it was written, from an offset on. Payloads before that are not read.
+    pub(super) fn resolve(
+        &self,
+        ledger: Ledger<'_>,
+        keyspace: Keyspace,
+        mut stored: Bytes,
+        mut from: usize,
+    ) -> Result<Bytes> {
         if !row::has_references(keyspace, &stored) {
+            stored.advance(from.min(stored.len()));
             return Ok(stored);
         }
-        let row = row::decode(&stored).ok_or_else(|| ledger.corrupt())?;
-        row.assemble(|reference, into| self.read(ledger, reference, into))
+        let mut row = row::decode(&stored).ok_or_else(|| ledger.corrupt())?;
+        while let Some(rest) =
+            row.parts.first().and_then(|(before, it)| from.checked_sub(before.len() + it.bytes as usize))
+        {
+            row.parts.remove(0);
+            from = rest;
+        }
+        let whole = row.assemble(|reference, into| self.read(ledger, reference, into))?;
+        Ok(whole.slice(from.min(whole.len())..))
     }
 
     fn read(&self, ledger: Ledger<'_>, reference: Reference, into: &mut Vec<u8>) -> Result<()> {
@@ -115,6 +151,29 @@ impl ValueFiles {
         (self.next, self.bytes) = (self.next.max(record.number + 1), self.bytes + record.bytes);
         self.files.insert(first, (record, Arc::new(file)));
     }
+}
+
+/// Returns the part of a stored row before its first reference, or `None` if it is damaged.
+pub(super) fn start(keyspace: Keyspace, stored: Bytes) -> Option<RowStart> {
+    if !row::has_references(keyspace, &stored) {
+        return Some(stored.into());
+    }
+    let row = row::decode(&stored)?;
+    Some(RowStart { len: row.bytes(), bytes: row.parts.into_iter().next()?.0 })
+}
+
+/// Returns a stored row of the data between other bytes, if it ends with a reference.
+pub(super) fn splice(before: &[u8], stored: &[u8], after: &[u8]) -> Option<Bytes> {
+    let mut row = row::decode(stored).filter(|row| row.rest.is_empty())?;
+    let (first, _) = row.parts.first_mut()?;
+    *first = [before, first].concat().into();
+    row.rest = Bytes::copy_from_slice(after);
+    Some(row.encode())
+}
+
+/// Returns whether a row of a batch is a result of [`splice`].
+pub(super) fn is_spliced(keyspace: Keyspace, row: &[u8]) -> bool {
+    keyspace == Keyspace::History && row::decode(row).is_some()
 }
 
 /// Refuses a row that would be taken for a reference or for a part of the ledger.

@@ -11,11 +11,11 @@ use super::buffer::State;
 use super::database::Database;
 use super::engine_error;
 use super::generation::Generation;
-use super::values::ledger;
+use super::values::{self, ledger};
 use crate::data::merge::{self, Rows};
 use crate::data::statistics::Operations;
 use crate::data::stream::write_all;
-use crate::data::{DataView, Direction, Keyspace, MAX_KEY_BYTES, Row, is_empty_range};
+use crate::data::{DataView, Direction, Keyspace, MAX_KEY_BYTES, Row, RowStart, RowStarts, is_empty_range};
 use crate::{Error, Result};
 
 /// What a view keeps open.
@@ -51,24 +51,8 @@ impl FjallView {
         Ok(FjallView { open, operations: Arc::default() })
     }
 
-    fn open(&self) -> Result<(&State, &Database)> {
-        self.open.as_ref().map(|(state, source)| (&**state, source.db())).ok_or(Error::Closed)
-    }
-}
-
-/// Truncates a bound to fjall's maximum key length. No valid key lies between a longer bound and its
-/// truncated prefix, except that prefix itself.
-fn within(bound: Bound<Bytes>, cut: fn(Bytes) -> Bound<Bytes>) -> Bound<Bytes> {
-    match bound {
-        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY_BYTES => {
-            cut(key.slice(..MAX_KEY_BYTES))
-        }
-        other => other,
-    }
-}
-
-impl DataView for FjallView {
-    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
+    /// Returns a row with references in place of its large payloads.
+    fn stored(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         self.operations.gets.add(1);
         let (state, db) = self.open()?;
         // Fjall panics on an oversized key.
@@ -80,23 +64,10 @@ impl DataView for FjallView {
         }
         let value = state.snapshot.get(db.keyspace(keyspace), key);
         let value = value.map_err(|error| engine_error("read", db.path(), error))?;
-        value.map(|value| state.resolve(db.trees(), keyspace, Bytes::copy_from_slice(&value))).transpose()
+        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
-        self.operations.gets.add(1);
-        let (state, db) = self.open()?;
-        if key.len() > MAX_KEY_BYTES {
-            return Ok(false);
-        }
-        if let Some(change) = state.change(keyspace, key) {
-            return Ok(change.is_some());
-        }
-        let found = state.snapshot.contains_key(db.keyspace(keyspace), key);
-        found.map_err(|error| engine_error("read", db.path(), error))
-    }
-
-    fn scan<'a>(
+    fn stored_rows<'a>(
         &'a self,
         keyspace: Keyspace,
         from: Bound<Bytes>,
@@ -129,10 +100,93 @@ impl DataView for FjallView {
         let rows = state
             .changes(keyspace)
             .fold(rows, |rows, changes| merge::overlay(rows, changes.range(range.clone()), direction));
-        let rows = rows.filter(move |row| !row.as_ref().is_ok_and(|(key, _)| ledger::has(keyspace, key)));
-        Box::new(rows.map(move |row| {
-            row.and_then(|(key, value)| Ok((key, state.resolve(db.trees(), keyspace, value)?)))
-        }))
+        Box::new(rows.filter(move |row| !row.as_ref().is_ok_and(|(key, _)| ledger::has(keyspace, key))))
+    }
+
+    fn resolve(&self, keyspace: Keyspace, stored: Bytes, from: usize) -> Result<Bytes> {
+        let (state, db) = self.open()?;
+        state.resolve(db.trees(), keyspace, stored, from)
+    }
+
+    fn start(&self, keyspace: Keyspace, stored: Bytes) -> Result<RowStart> {
+        let path = self.open()?.1.path();
+        values::start(keyspace, stored).ok_or_else(|| Error::Corrupt {
+            path: path.to_owned(),
+            offset: 0,
+            what: "row with references".to_owned(),
+        })
+    }
+
+    fn open(&self) -> Result<(&State, &Database)> {
+        self.open.as_ref().map(|(state, source)| (&**state, source.db())).ok_or(Error::Closed)
+    }
+}
+
+/// Truncates a bound to fjall's maximum key length. No valid key lies between a longer bound and its
+/// truncated prefix, except that prefix itself.
+fn within(bound: Bound<Bytes>, cut: fn(Bytes) -> Bound<Bytes>) -> Bound<Bytes> {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY_BYTES => {
+            cut(key.slice(..MAX_KEY_BYTES))
+        }
+        other => other,
+    }
+}
+
+impl DataView for FjallView {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
+        self.get_from(keyspace, key, 0)
+    }
+
+    fn get_from(&self, keyspace: Keyspace, key: &[u8], offset: usize) -> Result<Option<Bytes>> {
+        self.stored(keyspace, key)?.map(|stored| self.resolve(keyspace, stored, offset)).transpose()
+    }
+
+    fn get_start(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<RowStart>> {
+        self.stored(keyspace, key)?.map(|stored| self.start(keyspace, stored)).transpose()
+    }
+
+    fn splice(&self, before: &[u8], key: &[u8], after: &[u8]) -> Result<Option<Bytes>> {
+        let Some((_, Source::Serving(generation))) = &self.open else { return Ok(None) };
+        let stored = self.stored(Keyspace::Data, key)?.filter(|_| generation.writes().takes_references());
+        Ok(stored.and_then(|stored| values::splice(before, &stored, after)))
+    }
+
+    fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
+        self.operations.gets.add(1);
+        let (state, db) = self.open()?;
+        if key.len() > MAX_KEY_BYTES {
+            return Ok(false);
+        }
+        if let Some(change) = state.change(keyspace, key) {
+            return Ok(change.is_some());
+        }
+        let found = state.snapshot.contains_key(db.keyspace(keyspace), key);
+        found.map_err(|error| engine_error("read", db.path(), error))
+    }
+
+    fn scan<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<Bytes>,
+        to: Bound<Bytes>,
+        direction: Direction,
+    ) -> Rows<'a> {
+        let rows = self.stored_rows(keyspace, from, to, direction);
+        Box::new(
+            rows.map(move |row| row.and_then(|(key, stored)| Ok((key, self.resolve(keyspace, stored, 0)?)))),
+        )
+    }
+
+    fn scan_starts<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<Bytes>,
+        to: Bound<Bytes>,
+        direction: Direction,
+    ) -> RowStarts<'a> {
+        let rows = self.stored_rows(keyspace, from, to, direction);
+        Box::new(rows.map(move |row| row.and_then(|(key, stored)| Ok((key, self.start(keyspace, stored)?)))))
     }
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {

@@ -10,10 +10,11 @@ use super::buffer::{Buffer, Published};
 use super::database::Database;
 use super::legacy::{self, LegacyJournal};
 use super::log_journal::LogJournal;
+use super::policy::Goal;
+use super::policy::tiers::MERGE_RUNS;
 use super::values::ledger::Ledger;
 use super::values::{Collect, Separation, ValueFiles};
 use super::workarounds::tables::{self, Atomicity};
-use crate::disk::Margin;
 
 use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
@@ -36,6 +37,7 @@ pub(super) struct WriteBehind {
     /// Cleared by every flush, so that a request made during one causes no second, small flush.
     is_requested: AtomicBool,
     failure: OnceLock<Error>,
+    wake_maintenance: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 /// At most one of them is in use. With neither, the caller has a log.
@@ -54,12 +56,29 @@ impl WriteBehind {
             journals: Mutex::new(journals),
             is_requested: AtomicBool::new(false),
             failure: OnceLock::new(),
+            wake_maintenance: OnceLock::new(),
         })
     }
 
     /// Fails once a flush or a merge has failed.
     pub(super) fn check(&self) -> Result<()> {
-        self.failure.get().map_or_else(|| self.db.check(), |error| Err(error.as_poison()))
+        self.failure.get().map_or(Ok(()), |error| Err(error.as_poison()))
+    }
+
+    /// Rejects all further writes, and returns their error.
+    pub(super) fn poison(&self, error: Error) -> Error {
+        self.failure.get_or_init(|| error).as_poison()
+    }
+
+    /// Sets what to call when a flush leaves enough runs for a merge.
+    pub(super) fn on_many_runs(&self, wake: Box<dyn Fn() + Send + Sync>) {
+        self.wake_maintenance.get_or_init(|| wake);
+    }
+
+    /// Returns whether a batch may refer to stored payloads. A journal must be readable without them.
+    pub(super) fn takes_references(&self) -> bool {
+        let journals = self.journals();
+        journals.log.is_none() && !journals.legacy.is_in_use()
     }
 
     /// Returns whether the legacy journal was given up.
@@ -147,27 +166,36 @@ impl WriteBehind {
     /// # Errors
     /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush_then<T>(&self, then: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.flush_collecting(Collect::AsNeeded, then)
+        self.flush_collecting(None, then)
     }
 
-    /// Rewrites the value files that have unused space, a few with each flush. Waits for disk space like a merge.
-    pub(super) fn compact_values(&self) -> Result<()> {
-        let values = || self.published.get().values.clone();
-        let (collect, full) =
-            (Collect::Below(values().next), || Error::Full { path: self.db.path().to_owned() });
-        loop {
-            let Some(bytes) = values().next_rewrite_bytes(collect) else { return Ok(()) };
-            let (space, before) = (self.db.space(), (values().next, values().count()));
-            if space.is_stopped() || !space.wait_for_space(self.db.path(), bytes, Margin::Merge) {
-                return Err(Error::Closed);
-            }
-            if self.flush_collecting(collect, || Ok((values().next, values().count())))? == before {
-                return Err(full());
-            }
+    /// Flushes, and rewrites a few value files. Returns whether the files have changed.
+    pub(super) fn rewrite_values(&self, collect: Collect) -> Result<bool> {
+        let files = || {
+            let values = &self.published.get().values;
+            (values.next, values.count())
+        };
+        let before = files();
+        self.flush_collecting(Some(collect), || Ok(files() != before))
+    }
+
+    /// Calls `change` while no flush runs and the memtables are empty. Unless the disk is full, its error poisons the store.
+    pub(super) fn between_flushes(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        let is_closed = self.is_closed.lock().unpoisoned();
+        if *is_closed {
+            return Err(Error::Closed);
         }
+        self.check()?;
+        if self.db.trees().memtable_bytes() > 0 {
+            if !self.db.has_space_to_flush(0) {
+                return Err(Error::Full { path: self.db.path().to_owned() });
+            }
+            self.db.trees().flush_memtables().map_err(|error| self.poison(error))?;
+        }
+        change().map_err(|error| if matches!(error, Error::Full { .. }) { error } else { self.poison(error) })
     }
 
-    fn flush_collecting<T>(&self, collect: Collect, then: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn flush_collecting<T>(&self, collect: Option<Collect>, then: impl FnOnce() -> Result<T>) -> Result<T> {
         let is_closed = self.is_closed.lock().unpoisoned();
         if *is_closed {
             return Err(Error::Closed);
@@ -177,8 +205,9 @@ impl WriteBehind {
         if !self.db.has_space_to_flush(bytes) {
             return Err(Error::Full { path: self.db.path().to_owned() });
         }
-        if bytes > 0 || collect != Collect::AsNeeded || self.journals().legacy.has_batches() {
-            self.add_tables(collect).map_err(|error| self.failure.get_or_init(|| error).as_poison())?;
+        if bytes > 0 || collect.is_some() || self.journals().legacy.has_batches() {
+            let as_needed = || Collect::For(Goal::new(self.db.space().measure(self.db.path()), false));
+            self.add_tables(collect.unwrap_or_else(as_needed)).map_err(|error| self.poison(error))?;
         }
         self.is_requested.store(false, Ordering::Relaxed);
         then()
@@ -222,7 +251,9 @@ impl WriteBehind {
         log.map_or(Ok(()), |log| log.purge())?;
         trees.drop_deleted_history()?;
         self.published.forget_versions(trees);
-        self.db.merge_soon();
+        if let Some(wake) = self.wake_maintenance.get().filter(|_| trees.unmerged_runs() >= MERGE_RUNS) {
+            wake();
+        }
         Ok(())
     }
 
@@ -239,8 +270,7 @@ impl WriteBehind {
         let mut separation = Separation::new(Ledger { trees, snapshot: &snapshot }, values);
         // Without the undo file, the ledger changes after the rows. That is safe for releasing payloads, but not for adding.
         separation.separate(&mut changes, self.db.payloads().filter(|_| atomicity == Atomicity::Undo))?;
-        separation
-            .collect(collect, |bytes| self.db.space().fits_rewrite(self.db.path(), bytes + buffer.bytes))?;
+        separation.collect(collect, |bytes| self.db.space().claim(self.db.path(), bytes))?;
         separation.record(&mut changes);
         tables::add(trees, &changes, sequence, atomicity)?;
         Ok(separation.commit())

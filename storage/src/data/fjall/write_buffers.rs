@@ -1,15 +1,18 @@
 //! The write buffers of a node. One thread decides which store is flushed next, within a single budget, and stalls
 //! writers when the disk cannot keep up.
 
+mod seen;
+
 use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
+use self::seen::{PRESSED_PERIOD, Seen};
 use super::generation::Generation;
 use super::inbox::{Calls, Inbox};
-use super::shared_space::SharedSpace;
+use super::shared_space::{SharedSpace, Stores};
 use super::write_behind::IDLE_REPLAY_BYTES;
 use crate::data::Keyspace;
 use crate::disk::dirs::remove_dir;
@@ -33,8 +36,6 @@ const STEP_BYTES: u64 = 1 << 20;
 const STALL_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum time for which one write is stalled.
 const STALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Interval between attempts to remove replaced tables while a view holds them.
-const RELEASE_PAUSE: Duration = Duration::from_secs(5);
 
 /// State shared by the thread and the stores.
 #[derive(Debug)]
@@ -48,18 +49,7 @@ pub(super) struct WriteBuffers {
     /// Memory used by all buffers: the last measurement plus the bytes written since.
     pending: AtomicU64,
     unseen: AtomicU64,
-    /// The space to reserve for a merge of tables, as last measured.
-    merge: AtomicU64,
     polled: Condvar,
-}
-
-/// What the thread remembers of a store between two measurements.
-#[derive(Debug, Clone, Copy)]
-struct Seen {
-    written_bytes: u64,
-    last_write: Instant,
-    /// When to try next to remove replaced tables, if there are any.
-    release_at: Option<Instant>,
 }
 
 impl WriteBuffers {
@@ -72,7 +62,6 @@ impl WriteBuffers {
             space,
             pending: AtomicU64::new(0),
             unseen: AtomicU64::new(0),
-            merge: AtomicU64::new(0),
             polled: Condvar::new(),
         })
     }
@@ -120,11 +109,6 @@ impl WriteBuffers {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// Returns the space to reserve for a merge of tables.
-    pub(super) fn merge_bytes(&self) -> u64 {
-        self.merge.load(Ordering::Relaxed)
-    }
-
     fn stall_bytes(&self) -> u64 {
         self.most / 4 * 3
     }
@@ -153,10 +137,14 @@ impl WriteBuffers {
 
     /// Runs the thread's loop until [`WriteBuffers::stop`] is called.
     pub(super) fn run(&self) {
-        let mut seen = HashMap::new();
+        let mut seen = HashMap::<usize, Seen>::new();
         loop {
             let pressed = self.pending.load(Ordering::Relaxed) > self.flush_bytes();
-            let pause = if pressed { Duration::from_millis(2) } else { Duration::from_secs(1) };
+            let pause = match seen.values().any(Seen::is_pressed) {
+                _ if pressed => Duration::from_millis(2),
+                true => PRESSED_PERIOD,
+                false => Duration::from_secs(1),
+            };
             let Calls { stop, removals, .. } = self.inbox.take(pause);
             for path in removals {
                 if let Err(error) = remove_dir(&path) {
@@ -178,7 +166,9 @@ impl WriteBuffers {
         known.retain(|generation| generation.strong_count() > 0);
         let generations: Vec<_> = known.iter().filter_map(Weak::upgrade).collect();
         let (budget, now, lacks_space) = (self.flush_bytes(), Instant::now(), self.space.was_wanted());
-        let (mut pending, mut merge, mut flushing) = (0, 0, 0);
+        let (mut pending, mut flushing) = (0, 0);
+        let mut stores = Stores::default();
+        let space = generations.first().map(|it| self.space.measure(it.db().path())).unwrap_or_default();
         // The bytes of the buffers whose flush was requested.
         let mut leaving = 0;
         let mut candidates = Vec::new();
@@ -188,11 +178,11 @@ impl WriteBuffers {
             let recovered = db.trees().memtable_bytes();
             let (bytes, written) = (state.bytes() + recovered, state.active.written_bytes + recovered);
             let is_flushing = state.sealed.is_some();
-            merge = merge.max(db.merge_bytes(&state.values));
             drop(state);
             let id = Arc::as_ptr(generation) as usize;
             let mut seen = Seen::next(before.get(&id), written, now);
             seen.release(generation, now, lacks_space);
+            seen.maintain(generation, space, now, &mut stores);
             after.insert(id, seen);
             pending += bytes;
             let replay = if now - seen.last_write >= IDLE { IDLE_REPLAY_BYTES } else { REPLAY_BYTES };
@@ -200,7 +190,7 @@ impl WriteBuffers {
                 flushing += Keyspace::ALL.len() as u64;
                 leaving += bytes;
             } else if bytes > 0 && db.trees().unmerged_runs() >= BACKLOG_RUNS {
-                db.merge_soon();
+                generation.maintain_soon();
             } else if written >= replay || bytes >= budget / 4 {
                 generation.flush_soon();
                 leaving += bytes;
@@ -209,7 +199,7 @@ impl WriteBuffers {
             }
         }
         self.pending.store(pending, Ordering::Relaxed);
-        self.merge.store(merge, Ordering::Relaxed);
+        self.space.set_stores(Stores { unflushed: pending, ..stores });
         self.space.set_queued_flushes(flushing);
         let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
         candidates.sort_unstable_by_key(|&(_, written, _)| written);
@@ -236,27 +226,6 @@ impl WriteBuffers {
 /// Returns how many of the first journals fit into [`NODE_REPLAY_BYTES`].
 fn within_replay(journals: impl Iterator<Item = u64>) -> usize {
     journals.scan(NODE_REPLAY_BYTES, |left, bytes| left.checked_sub(bytes).map(|rest| *left = rest)).count()
-}
-
-impl Seen {
-    fn next(before: Option<&Seen>, written_bytes: u64, now: Instant) -> Seen {
-        match before {
-            Some(before) if before.written_bytes == written_bytes => *before,
-            _ => Seen { written_bytes, last_write: now, release_at: before.and_then(|seen| seen.release_at) },
-        }
-    }
-
-    /// Removes the tables that a merge has replaced, which would otherwise stay until the next flush.
-    fn release(&mut self, generation: &Generation, now: Instant, lacks_space: bool) {
-        if !generation.db().trees().has_old_versions() {
-            self.release_at = None;
-        } else if self.release_at.is_none() && !lacks_space {
-            self.release_at = Some(now + STALL_PAUSE);
-        } else if lacks_space || self.release_at <= Some(now) {
-            generation.release_tables();
-            self.release_at = Some(now + RELEASE_PAUSE);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -27,11 +27,17 @@ const ITEM_BYTES: usize = 24;
 pub(super) struct ValueFile {
     pub(super) path: PathBuf,
     is_released: AtomicBool,
+    /// Set when a rewrite has found a damaged payload.
+    pub(super) is_damaged: AtomicBool,
 }
 
 impl ValueFile {
     pub(super) fn new(database: &Path, number: u64) -> Self {
-        ValueFile { path: database.join(format!("{DIR}/{number}")), is_released: AtomicBool::new(false) }
+        ValueFile {
+            path: database.join(format!("{DIR}/{number}")),
+            is_released: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+        }
     }
 
     /// Removes the file once no view has it. The durable ledger must not list it.

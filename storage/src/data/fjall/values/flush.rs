@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,10 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::file::{FileWriter, ValueFile};
 use super::garbage::{self, Collect};
 use super::ledger::{self, Entry, Ledger};
-use super::row::{Origin, Reference, SplitRow};
+use super::row::{self, Origin, Reference, SplitRow};
 use super::{KEYSPACES, MAX_REFERENCES, Payloads, ValueFiles};
 use crate::data::Keyspace;
 use crate::data::fjall::buffer::Changes;
+use crate::data::fjall::shared_space::Claim;
 use crate::{Error, Result, codec};
 
 /// A smaller payload stays in its row.
@@ -55,12 +57,17 @@ impl<'a> Separation<'a> {
                 .into_iter()
                 .try_for_each(|keyspace| self.release(keyspace, &changes[keyspace.slot()]))?;
         }
-        for (keyspace, payloads) in KEYSPACES.into_iter().filter_map(|keyspace| Some((keyspace, payloads?))) {
+        for keyspace in KEYSPACES {
             for (key, row) in &changes[keyspace.slot()].clone() {
-                if let Some(row) = row.as_ref().filter(|row| row.len() >= MIN_PAYLOAD_BYTES) {
-                    changes[keyspace.slot()]
-                        .insert(key.clone(), Some(self.split(row, payloads(keyspace, row))?));
-                }
+                let Some(row) = row else { continue };
+                let stored = match (row::decode(row), payloads) {
+                    (Some(spliced), _) => self.adopt(spliced)?,
+                    (None, Some(payloads)) if row.len() >= MIN_PAYLOAD_BYTES => {
+                        self.split(row, payloads(keyspace, row))?
+                    }
+                    (None, _) => continue,
+                };
+                changes[keyspace.slot()].insert(key.clone(), Some(stored));
             }
         }
         self.finish_file()?;
@@ -102,19 +109,35 @@ impl<'a> Separation<'a> {
         Ok(())
     }
 
-    /// Rewrites the files that are due, as far as `fits` finds disk space for their bytes.
-    pub(crate) fn collect(&mut self, collect: Collect, fits: impl Fn(u64) -> bool) -> Result<()> {
+    /// Rewrites the files that are due, as far as `claim` finds disk space for their bytes.
+    pub(crate) fn collect<'s>(
+        &mut self,
+        collect: Collect,
+        claim: impl Fn(u64) -> Option<Claim<'s>>,
+    ) -> Result<()> {
         let mut rewritten = 0;
         for _ in 0..REWRITES {
-            let records = Vec::from_iter(self.values.records());
+            let records = self.values.candidates(collect);
             let Some(range) = garbage::next_rewrite(&records, collect) else { break };
             let bytes = records[range.clone()].iter().map(|file| file.live_bytes).sum();
-            if rewritten >= REWRITTEN_BYTES || !fits(bytes) {
-                break;
-            }
+            let Some(claim) = (rewritten < REWRITTEN_BYTES).then(|| claim(bytes)).flatten() else { break };
+            let inputs: Vec<_> = self
+                .values
+                .files
+                .values()
+                .skip(range.start)
+                .take(range.len())
+                .map(|(_, it)| it.clone())
+                .collect();
             match self.rewrite(range) {
+                Ok(()) => claim.keep_until_removed(inputs.first().map(|file| &*file.path)),
                 Err(Error::Full { .. }) => break,
-                result => result?,
+                // The store stays writable, so that the value can be deleted or replaced.
+                Err(error @ Error::Corrupt { .. }) if matches!(collect, Collect::For(_)) => {
+                    tracing::error!(%error, "failed to reclaim the space of deleted data; run `odgm cluster check`");
+                    inputs.iter().for_each(|file| file.is_damaged.store(true, Ordering::Relaxed));
+                }
+                Err(error) => return Err(error),
             }
             rewritten += bytes;
         }
@@ -152,6 +175,17 @@ impl<'a> Separation<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Counts the references of a [spliced](super::splice) row, and moves the payload that follows them.
+    fn adopt(&mut self, mut row: SplitRow) -> Result<Bytes> {
+        for (_, reference) in &row.parts {
+            self.entry(reference.origin)?.references += 1;
+        }
+        if row.rest.len() >= MIN_PAYLOAD_BYTES {
+            row.parts.push((Bytes::new(), self.refer(std::mem::take(&mut row.rest))?));
+        }
+        Ok(row.encode())
     }
 
     fn split(&mut self, row: &Bytes, payloads: Vec<Range<usize>>) -> Result<Bytes> {

@@ -3,11 +3,10 @@
 use std::ops::Range;
 
 use super::ledger::FileRecord;
+use crate::data::fjall::policy::Goal;
 
-/// The share of unused bytes in all files from which the emptiest is rewritten.
-const UNUSED_PERCENT: u64 = 45;
 /// A file with fewer live bytes is small.
-const SMALL_BYTES: u64 = 2 << 20;
+pub(super) const SMALL_BYTES: u64 = 2 << 20;
 /// The number of adjacent small files that are joined.
 const JOINED_FILES: usize = 8;
 
@@ -15,7 +14,7 @@ const JOINED_FILES: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Collect {
     /// Those that keep the unused space and the number of files in proportion to the data.
-    AsNeeded,
+    For(Goal),
     /// All with any unused space whose numbers are below this one.
     Below(u64),
 }
@@ -23,19 +22,22 @@ pub(crate) enum Collect {
 /// Returns the adjacent files to replace by one.
 pub(super) fn next_rewrite(files: &[FileRecord], collect: Collect) -> Option<Range<usize>> {
     let total = |size: fn(&FileRecord) -> u64| files.iter().map(size).sum::<u64>();
-    let below = match collect {
-        Collect::Below(number) => number,
-        Collect::AsNeeded
-            if total(|it| it.live_bytes) < total(|it| it.bytes) / 100 * (100 - UNUSED_PERCENT) =>
-        {
-            u64::MAX
-        }
-        Collect::AsNeeded => {
-            return files.windows(JOINED_FILES).position(are_joined).map(|at| at..at + JOINED_FILES);
-        }
+    let share = |bytes: u64, live: u64| (bytes - live).saturating_mul(1000) / bytes.max(1);
+    let emptiest = |below: u64| {
+        let candidates =
+            files.iter().enumerate().filter(|(_, it)| it.number < below && it.live_bytes < it.bytes);
+        candidates.map(|(at, it)| (share(it.bytes, it.live_bytes), at)).max()
     };
-    let candidates = files.iter().enumerate().filter(|(_, it)| it.number < below && it.live_bytes < it.bytes);
-    candidates.min_by_key(|(_, it)| it.live_bytes.saturating_mul(1000) / it.bytes).map(|(at, _)| at..at + 1)
+    let goal = match collect {
+        Collect::Below(number) => return emptiest(number).map(|(_, at)| at..at + 1),
+        Collect::For(goal) => goal,
+    };
+    // While there is space, waiting lets the files become emptier.
+    let overall = share(total(|it| it.bytes), total(|it| it.live_bytes));
+    match emptiest(u64::MAX).filter(|(own, _)| if goal.is_pressed { *own } else { overall } > goal.share) {
+        Some((_, at)) => Some(at..at + 1),
+        None => files.windows(JOINED_FILES).position(are_joined).map(|at| at..at + JOINED_FILES),
+    }
 }
 
 /// The first file must grow enough, or it would be rewritten for every few payloads.
@@ -67,7 +69,7 @@ mod tests {
                 files.iter_mut().rfind(|file| file.number <= old).unwrap().live_bytes -= PAYLOAD;
             }
             files.retain(|file| file.live_bytes > 0);
-            while let Some(range) = next_rewrite(&files, Collect::AsNeeded) {
+            while let Some(range) = next_rewrite(&files, Collect::For(Goal::BUSY)) {
                 let bytes = files[range.clone()].iter().map(|file| file.live_bytes).sum();
                 let joined = FileRecord { bytes, live_bytes: bytes, ..files[range.start] };
                 files.splice(range, [joined]);

@@ -54,7 +54,7 @@ impl SplitRow {
         Ok(row.into())
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.parts.iter().map(|(before, it)| before.len() + it.bytes as usize).sum::<usize>()
             + self.rest.len()
     }

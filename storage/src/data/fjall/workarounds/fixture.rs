@@ -8,6 +8,8 @@ use fjall::{Database as Fjall, DatabaseBuilder, Readable};
 
 use super::rotation;
 use super::trees::Trees;
+use crate::data::Keyspace;
+use crate::data::fjall::policy::{LAST_LEVEL, Step};
 
 pub(super) fn builder(path: &Path) -> DatabaseBuilder<Fjall> {
     Fjall::builder(path).worker_threads_unchecked(0)
@@ -31,6 +33,14 @@ pub(super) fn put(trees: &Trees, key: &str) {
 pub(super) fn put_table(trees: &Trees, key: &str) {
     put(trees, key);
     trees.flush_memtables().unwrap();
+}
+
+/// Merges all tables.
+pub(super) fn compact(trees: &Trees) {
+    let step = Step::Merge { level: LAST_LEVEL, first: "".into(), last: vec![0xff].into(), bytes: 0 };
+    for keyspace in Keyspace::ALL {
+        trees.commit(trees.rewrite(keyspace, trees.runs(keyspace), &step, &|| Ok(())).unwrap()).unwrap();
+    }
 }
 
 pub(super) fn has(trees: &Trees, key: &str) -> bool {

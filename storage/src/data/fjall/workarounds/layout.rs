@@ -82,7 +82,7 @@ mod tests {
         fixture::put_table(&trees, "key");
         let frozen = frozen_tree(&trees.keyspaces[0]);
         fixture::put_table(&trees, "key");
-        trees.compact().unwrap();
+        fixture::compact(&trees);
         trees.advance();
         trees.forget_versions();
         let path = dir.path().join(&frozen.tables[0].0);

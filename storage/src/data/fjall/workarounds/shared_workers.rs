@@ -70,17 +70,21 @@ impl Member {
     /// Schedules the job, unless it is already waiting. A running job is queued again when it ends, so that it never
     /// occupies a second worker.
     pub(crate) fn wake(&self) {
-        if self.job.requests.fetch_add(1, Ordering::SeqCst) == 0
-            && self.job.queue.send(self.job.clone()).is_err()
-        {
-            let _ = self.job.failure.set(Error::Engine("the shared workers have exited".to_owned()));
-        }
+        self.job.wake();
     }
 
-    /// Fails once a flush or merge has failed. The database then rejects writes, as it would with fjall's own
-    /// workers.
-    pub(crate) fn check(&self) -> Result<()> {
-        self.job.failure.get().map_or(Ok(()), |error| Err(error.as_poison()))
+    /// Returns a function that calls [`Member::wake`] while this exists.
+    pub(crate) fn waker(&self) -> Box<dyn Fn() + Send + Sync> {
+        let job = Arc::downgrade(&self.job);
+        Box::new(move || job.upgrade().iter().for_each(Job::wake))
+    }
+}
+
+impl Job {
+    fn wake(self: &Arc<Self>) {
+        if self.requests.fetch_add(1, Ordering::SeqCst) == 0 && self.queue.send(self.clone()).is_err() {
+            tracing::error!("the shared workers have exited");
+        }
     }
 }
 
@@ -102,48 +106,6 @@ fn work(jobs: &Mutex<Receiver<Arc<Job>>>) {
         } else if job.requests.fetch_sub(covered, Ordering::SeqCst) > covered {
             // This worker holds the receiver.
             let _ = job.queue.send(job.clone());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use fjall::AbstractTree;
-
-    use super::super::fixture;
-    use super::super::merges::Rules;
-    use crate::data::fjall::tiers::MERGE_RUNS;
-
-    const RULES: Rules = Rules { max_bytes: u64::MAX, may_stack: true };
-
-    #[test]
-    fn a_merge_that_meets_a_full_disk_is_repeated_later() {
-        let dir = tempfile::tempdir().unwrap();
-        let trees = fixture::open(dir.path());
-        let keyspace = &trees.keyspaces[0];
-        // The first merge fills an empty level, and the second includes that level.
-        for _ in 0..2 {
-            (0..MERGE_RUNS).for_each(|_| fixture::put_table(&trees, "key"));
-            let next_version = keyspace.path().join(format!("v{}", keyspace.tree.current_version().id() + 1));
-            std::os::unix::fs::symlink("/dev/full", &next_version).unwrap();
-            trees.merge_all(|| RULES).unwrap();
-            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (MERGE_RUNS, true));
-            std::fs::remove_file(next_version).unwrap();
-            trees.merge_all(|| RULES).unwrap();
-            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (0, true));
-        }
-        drop(trees);
-        assert!(fixture::has(&fixture::open(dir.path()), "key"));
-    }
-
-    #[test]
-    fn tables_that_do_not_overlap_are_never_rewritten() {
-        let dir = tempfile::tempdir().unwrap();
-        let trees = fixture::open(dir.path());
-        for count in 1..=2 * MERGE_RUNS {
-            fixture::put_table(&trees, &format!("{count:02}"));
-            trees.merge_all(|| RULES).unwrap();
-            assert_eq!((trees.keyspaces[0].l0_table_count(), trees.unmerged_runs()), (count, 1));
         }
     }
 }

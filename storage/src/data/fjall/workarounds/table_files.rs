@@ -14,11 +14,17 @@ use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::table::{Block, DataBlock};
-use lsm_tree::{Cache, Checksum, Table};
+use lsm_tree::{AnyTree, Cache, Checksum, InternalValue, Table, ValueType};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{journal, tables};
-use crate::disk::dirs::names;
+use super::table_writer::{self, TableWriter};
+use super::trees::Trees;
+use super::versions::Run;
+use super::{journal, merges, tables};
+use crate::data::Keyspace;
+use crate::data::checkpoint::has_checksum;
+use crate::data::fjall::policy;
+use crate::disk::dirs::{self, names};
 use crate::disk::lenient::{read_file, read_range};
 use crate::repair::one_bit;
 use crate::{Error, Result};
@@ -43,6 +49,8 @@ pub(crate) struct TableFile {
     path: PathBuf,
     /// Added to the sequence number of each row.
     first_sequence: u64,
+    /// The level, the id and the checksum, if the version of the tree is readable.
+    listed: Option<(usize, u64, u128)>,
 }
 
 /// Returns the runs of a tree, each in key order. If its version is unreadable, every table file is a run.
@@ -54,7 +62,7 @@ pub(crate) fn runs(database: &Path, tree: u64) -> Vec<Vec<TableFile>> {
             .unwrap_or_default()
             .into_iter()
             .map(|name| dir.join("tables").join(name));
-        paths.map(|path| vec![TableFile { path, first_sequence: 0 }]).collect()
+        paths.map(|path| vec![TableFile { path, first_sequence: 0, listed: None }]).collect()
     })
 }
 
@@ -75,17 +83,58 @@ fn listed(tree: &Path, version: &[u8]) -> Option<Vec<Vec<TableFile>>> {
     // The format and the version of the crate, then the type of the tree (0), its levels and its hash.
     let mut version = version.get(version.iter().position(|byte| *byte == 0)? + 3..)?;
     let mut runs = Vec::new();
-    for _level in 0..version.try_get_u8().ok()? {
+    for level in 0..version.try_get_u8().ok()? {
         for _run in 0..version.try_get_u8().ok()? {
             let tables = (0..version.try_get_u32_le().ok()?).map(|_| {
-                let path = tree.join(format!("tables/{}", version.try_get_u64_le().ok()?));
-                version = version.get(1 + 16..)?;
-                Some(TableFile { path, first_sequence: version.try_get_u64_le().ok()? })
+                let id = version.try_get_u64_le().ok()?;
+                version = version.get(1..)?;
+                let listed = Some((level.into(), id, version.try_get_u128_le().ok()?));
+                let first_sequence = version.try_get_u64_le().ok()?;
+                Some(TableFile { path: tree.join(format!("tables/{id}")), first_sequence, listed })
             });
             runs.push(tables.collect::<Option<_>>()?);
         }
     }
     Some(runs)
+}
+
+/// Gives an empty tree the readable rows of these runs: it links the intact tables, and rewrites the others. Returns
+/// `false`, and does nothing, if the order of the tables is unknown.
+pub(crate) fn link(runs: &[Vec<TableFile>], into: &Trees, keyspace: Keyspace) -> Result<bool> {
+    let tree = &into.keyspaces[keyspace.slot()];
+    let ids: Option<Vec<u64>> = runs.iter().flatten().map(|file| Some(file.listed?.1)).collect();
+    let (Some(ids), AnyTree::Standard(inner)) = (ids, &tree.tree) else { return Ok(false) };
+    ids.iter().for_each(|id| inner.table_id_counter.fetch_max(id + 1));
+    let mut linked = Vec::new();
+    for files in runs {
+        let mut run = Run { level: 0, tables: Vec::new() };
+        for (file, (level, id, checksum)) in files.iter().filter_map(|file| Some((file, file.listed?))) {
+            run.level = level;
+            if has_checksum(&file.path, checksum) && dirs::link(&file.path, &table_writer::path(tree, id))? {
+                run.tables.push(table_writer::open(
+                    tree,
+                    id,
+                    Checksum::from_raw(checksum),
+                    file.first_sequence,
+                )?);
+                continue;
+            }
+            let rows = file.blocks().flatten().flatten().map(|Version { key, sequence, value }| {
+                let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
+                Ok(InternalValue::from_components(&key[..], &value.unwrap_or_default()[..], sequence, kind))
+            });
+            let writer = TableWriter { tree, level, table_bytes: policy::table_bytes(0), check: &|| Ok(()) };
+            run.tables.extend(writer.write(merges::newest(rows))?);
+        }
+        // A block that a search has found may be part of a stored value.
+        if !run.tables.is_sorted_by(|a, b| a.metadata.key_range.max() < b.metadata.key_range.min()) {
+            return Ok(false);
+        }
+        run.tables.iter().for_each(|table| into.db.supervisor.seqno.fetch_max(table.get_highest_seqno() + 1));
+        linked.push(run);
+    }
+    dirs::sync_dir(&tree.path().join("tables"))?;
+    into.arrange(keyspace, &linked).map(|()| true)
 }
 
 /// Returns the rows of each tree in the journals of a database, and whether acknowledged batches are missing.

@@ -13,10 +13,12 @@ use lsm_tree::{InternalValue, Table, ValueType};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::layout::frozen_tree;
+use super::table_writer::TableWriter;
 use super::trees::Trees;
 use super::version_files::{CURRENT_BYTES, pointer_to, replace};
+use super::versions::set_obsolete;
 use crate::data::Keyspace;
-use crate::data::fjall::engine_error;
+use crate::data::fjall::{engine_error, policy};
 use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::repair::one_byte;
@@ -74,17 +76,18 @@ fn write<'a>(
         Some(value) => Ok(InternalValue::from_components(&key[..], &value[..], sequence, ValueType::Value)),
         None => Ok(InternalValue::new_tombstone(&key[..], sequence)),
     };
-    let mut rows = changes.map(row).peekable();
-    if rows.peek().is_none() {
-        return Ok(Vec::new());
-    }
-    let written =
-        tree.tree.flush_to_tables(rows).map_err(|error| engine_error("flush", tree.path(), error.into()))?;
-    Ok(written.map(|(tables, _)| tables).unwrap_or_default())
+    let writer = TableWriter {
+        tree,
+        level: 0,
+        table_bytes: policy::table_bytes(tree.disk_space()),
+        check: &|| Ok(()),
+    };
+    writer.write(changes.map(row))
 }
 
 fn register(runs: &[(&Tree, Vec<Table>)]) -> Result<()> {
     runs.iter().try_for_each(|(tree, run)| {
+        run.iter().for_each(|table| set_obsolete(table, false));
         let registered = tree.tree.register_tables(run, None, None, &[], 0);
         registered.map_err(|error| engine_error("flush", tree.path(), error.into()))
     })
@@ -168,7 +171,7 @@ mod tests {
             set(&trees, "new").unwrap_err();
             std::fs::remove_dir(next_version).unwrap();
             assert_eq!(values(&trees).iter().filter(|value| *value == b"new").count(), failing);
-            trees.compact().unwrap();
+            fixture::compact(&trees);
             trees.advance();
             trees.forget_versions();
             assert!(matches!(undo(dir.path()), Err(Error::Locked { .. })));

@@ -1,19 +1,16 @@
-//! The trees of a database: flushes and merges on the calling thread.
+//! The trees of a database: flushes on the calling thread.
 //!
-//! Cause: fjall flushes and merges only on the workers of a database (fjall, `worker_pool.rs`). These functions
-//! repeat the steps of `flush/worker.rs` and `compaction/worker.rs` on the hidden tree of a keyspace.
+//! Cause: fjall flushes only on the workers of a database (fjall, `worker_pool.rs`). These functions
+//! repeat the steps of `flush/worker.rs` on the hidden tree of a keyspace.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use fjall::{AbstractTree, Database as Fjall, Readable};
 
-use super::merges::{Merges, Rules};
 use super::rotation;
+use crate::Result;
 use crate::data::Keyspace;
 use crate::data::fjall::engine_error;
-use crate::unpoisoned::Unpoisoned;
-use crate::{Error, Result};
 
 /// Handles of an open database. It stays locked until all clones are dropped.
 #[derive(Clone)]
@@ -21,12 +18,11 @@ pub(crate) struct Trees {
     pub(crate) path: PathBuf,
     pub(crate) keyspaces: [fjall::Keyspace; 4],
     pub(crate) db: Fjall,
-    merges: Arc<[Merges; 4]>,
 }
 
 impl Trees {
     pub(crate) fn new(path: &Path, keyspaces: [fjall::Keyspace; 4], db: Fjall) -> Self {
-        Trees { path: path.to_owned(), keyspaces, db, merges: Arc::default() }
+        Trees { path: path.to_owned(), keyspaces, db }
     }
 
     /// Returns the size of the memtables, which hold what fjall has replayed from its journals.
@@ -49,27 +45,9 @@ impl Trees {
         Ok(())
     }
 
-    /// Runs the merges that are due in any keyspace.
-    pub(crate) fn merge_all(&self, rules: impl Fn() -> Rules) -> Result<()> {
-        let merged = self.keyspaces.iter().zip(&*self.merges).try_for_each(|(keyspace, merges)| {
-            while keyspace.tree.l0_run_count() > 1 && merges.run(keyspace, rules(), self.watermark())? {}
-            Ok::<_, lsm_tree::Error>(())
-        });
-        match merged.map_err(|error| engine_error("compact", &self.path, error.into())) {
-            // The tree keeps its version and its tables (lsm-tree, `compaction/worker.rs`), so the merge is repeated
-            // after the next flush.
-            Err(error @ Error::Full { .. }) => {
-                tracing::warn!(%error, "postponing a merge of tables until the disk has free space");
-                Ok(())
-            }
-            merged => merged,
-        }
-    }
-
     /// Removes the tables of the history that lie before its first row, without rewriting any. All rows must be
     /// durable in tables, and no table may be added meanwhile.
     pub(crate) fn drop_deleted_history(&self) -> Result<()> {
-        let Ok(_alone) = self.merges[Keyspace::History.slot()].tables.try_write() else { return Ok(()) };
         let history = &self.keyspaces[Keyspace::History.slot()];
         let fail = |error| engine_error("compact", &self.path, error);
         let version = history.tree.current_version();
@@ -104,13 +82,11 @@ impl Trees {
         self.keyspaces.iter().any(|keyspace| keyspace.tree.version_free_list_len() > 0)
     }
 
-    /// Rewrites all tables of all keyspaces.
-    pub(crate) fn compact(&self) -> Result<()> {
-        let compacted = self.keyspaces.iter().zip(&*self.merges).try_for_each(|(keyspace, merges)| {
-            let _alone = merges.tables.write().unpoisoned();
-            keyspace.major_compact()
-        });
-        compacted.map_err(|error| engine_error("compact", &self.path, error))
+    /// Returns the size of a tree, and of its largest table.
+    pub(crate) fn sizes(&self, keyspace: Keyspace) -> (u64, u64) {
+        let version = self.keyspaces[keyspace.slot()].tree.current_version();
+        let sizes = version.iter_tables().map(|table| table.metadata.file_size);
+        sizes.fold((0, 0), |(sum, largest), bytes| (sum + bytes, bytes.max(largest)))
     }
 
     pub(crate) fn tables(&self) -> u64 {
@@ -145,7 +121,7 @@ mod tests {
         fixture::put_table(&trees, "a");
         fixture::put_table(&trees, "b");
         assert_eq!(trees.tables(), 2);
-        trees.compact().unwrap();
+        fixture::compact(&trees);
         drop(trees);
         let trees = fixture::open(dir.path());
         assert_eq!((trees.tables(), trees.keyspaces[0].tree.active_memtable().size()), (1, 0));

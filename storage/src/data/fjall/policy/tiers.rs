@@ -1,4 +1,4 @@
-//! Decides which tables of a tree are merged next.
+//! Decides which levels of a tree are merged next.
 //!
 //! A tree is a stack of sorted runs: the flushes in level 0, and below them one older run in each level. A merge
 //! turns the flushes and the newest of these runs into one run. Sizes are only compared with each other, so the levels
@@ -6,9 +6,9 @@
 //! thousand flushes.
 
 /// Number of levels of a tree.
-pub(super) const LEVELS: usize = 7;
+pub(crate) const LEVELS: usize = 7;
 /// Number of overlapping runs in level 0 at which they are merged.
-pub(super) const MERGE_RUNS: usize = 8;
+pub(crate) const MERGE_RUNS: usize = 8;
 
 /// The part of a tree that no running merge uses.
 #[derive(Debug, Clone, Copy)]
@@ -17,12 +17,10 @@ pub(super) struct Stack<'a> {
     pub(super) flushes: usize,
     /// The size of each level, from level 0 on.
     pub(super) bytes: &'a [u64],
-    /// A merge is extended only up to this size.
-    pub(super) max_bytes: u64,
 }
 
 /// Returns the level into which it and all levels above it are merged next.
-pub(super) fn next_merge(Stack { flushes, bytes, max_bytes }: Stack<'_>) -> Option<usize> {
+pub(super) fn next_merge(Stack { flushes, bytes }: Stack<'_>) -> Option<usize> {
     if flushes < MERGE_RUNS || bytes.len() < 2 {
         return None;
     }
@@ -33,9 +31,7 @@ pub(super) fn next_merge(Stack { flushes, bytes, max_bytes }: Stack<'_>) -> Opti
         1 => (runs.next()?, bytes[0] + bytes[1], 1),
         _ => (newest - 1, bytes[0], 2),
     };
-    while let Some(level) =
-        runs.next_if(|it| bytes[*it] <= merged / share && merged + bytes[*it] <= max_bytes)
-    {
+    while let Some(level) = runs.next_if(|it| bytes[*it] <= merged / share) {
         (target, merged) = (level, merged + bytes[level]);
     }
     Some(target)
@@ -50,7 +46,7 @@ mod tests {
         let (mut bytes, mut flushes, mut written) = ([0; LEVELS], 0, 0);
         for _ in 0..count {
             (bytes[0], flushes) = (bytes[0] + 1000, flushes + 1);
-            if let Some(target) = next_merge(Stack { flushes, bytes: &bytes, max_bytes: u64::MAX }) {
+            if let Some(target) = next_merge(Stack { flushes, bytes: &bytes }) {
                 bytes[target] = bytes[..=target].iter_mut().map(std::mem::take).sum();
                 (flushes, written) = (0, written + bytes[target]);
             }
@@ -67,13 +63,12 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_avoids_levels_that_are_in_use_and_runs_that_do_not_fit() {
-        let next = |bytes: &[u64], max_bytes| next_merge(Stack { flushes: MERGE_RUNS, bytes, max_bytes });
-        assert_eq!(next(&[8, 0, 0, 0, 0, 0, 1], 100), Some(6), "keys that are overwritten stay in one run");
-        assert_eq!(next(&[8, 0, 0, 0, 0, 0, 8], 100), Some(5));
-        assert_eq!(next(&[8, 8, 8, 8, 8, 8, 8], 100), Some(6));
-        assert_eq!(next(&[8, 8, 8, 8, 8, 8, 8], 30), Some(2));
-        assert_eq!(next(&[8, 0, 0], 100), Some(2));
-        assert_eq!(next(&[8], 100), None);
+    fn a_merge_avoids_levels_that_are_in_use() {
+        let next = |bytes: &[u64]| next_merge(Stack { flushes: MERGE_RUNS, bytes });
+        assert_eq!(next(&[8, 0, 0, 0, 0, 0, 1]), Some(6), "keys that are overwritten stay in one run");
+        assert_eq!(next(&[8, 0, 0, 0, 0, 0, 8]), Some(5));
+        assert_eq!(next(&[8, 8, 8, 8, 8, 8, 8]), Some(6));
+        assert_eq!(next(&[8, 0, 0]), Some(2));
+        assert_eq!(next(&[8]), None);
     }
 }
