@@ -34,6 +34,7 @@ mod put_back;
 mod recover;
 mod repartition;
 mod restore;
+mod retention;
 mod ros_types;
 mod scratch;
 mod series;

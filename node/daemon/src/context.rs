@@ -65,8 +65,6 @@ impl NodeContext {
             budget: budget.clone(),
             raft_router: RaftRouter::new(member.links.clone()),
             mst_router: MstRouter::with_liveness(member.liveness.clone()),
-            reclaim: Default::default(),
-            trim_wanted: Default::default(),
         });
         let factory = ShardFactory {
             node: member.node,

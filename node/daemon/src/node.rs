@@ -41,7 +41,7 @@ use crate::context::NodeContext;
 use crate::directory::identity::{Identity, Membership};
 use crate::directory::installation;
 use crate::directory::vote_promise::VotePromise;
-use crate::disk::{reclaim, salvage, space, storage_health};
+use crate::disk::{salvage, space, storage_health};
 use crate::fleet;
 pub use crate::health::checks::Check;
 use crate::health::snapshot::NodeSnapshot;
@@ -367,7 +367,6 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(storage_health::watch(member.clone(), host.stores.clone()));
     tasks.spawn(salvage::watch(member.clone(), host.stores.clone(), host.supervisor.clone()));
     tasks.spawn(space::watch(context.disk.clone()));
-    tasks.spawn(reclaim::follow(context.disk.clone()));
     tasks.spawn(full_followers::follow(context.disk.clone()));
     let (supervisor, stop) = (host.supervisor.clone(), member.stop.clone());
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));

@@ -121,10 +121,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
             limits.lineage = collection.lineage(incarnation);
             // A partition that a repartition fills inherits what it receives.
             limits.era = collection.era().filter(|_| mode == odgm_shard_protocol::model::Mode::Open);
-            let bytes = collection.spec.limits.bytes.map(|size| size.bytes());
-            limits.series = Retention::new(&collection.capture, bytes)
-                .filter(|_| formats >= RETAINED_SERIES)
-                .map(Arc::new);
+            limits.series = Retention::of(collection).filter(|_| formats >= RETAINED_SERIES).map(Arc::new);
             limits.typed =
                 Some(CapturedNames::new(&collection.capture)).filter(CapturedNames::has_types).map(Arc::new);
             limits.inherited = inherited[name].clone();
@@ -138,7 +135,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 partition_by: collection.partition_by,
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),
-                settings: host.member.shards.settings(collection),
+                settings: host.member.shards.settings(shard.group, collection),
                 limits,
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
                 formats,

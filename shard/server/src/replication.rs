@@ -10,6 +10,7 @@ pub mod memory_policy;
 pub mod mst;
 pub(crate) mod queue;
 pub mod raft;
+pub mod reclaim_order;
 mod rid_window;
 pub mod salvage;
 pub mod timeline;

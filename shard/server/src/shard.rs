@@ -46,6 +46,7 @@ pub mod traffic;
 mod transfer;
 mod undo;
 mod upkeep;
+mod uploads;
 mod wait;
 mod waiters;
 mod worker;
@@ -280,6 +281,11 @@ impl<R: Runtime> ObjectShard<R> {
         if refused.as_deref() != reason {
             *refused = reason.map(Into::into);
         }
+    }
+
+    /// Ends the grace period of the replaced versions of files that nobody downloads, because disk space is short.
+    pub fn remove_replaced_files(&self) {
+        self.handler.files.hurry(R::uptime());
     }
 
     /// Makes the shard of a collection in memory reject commands that add data while `budget` is used up.

@@ -7,6 +7,7 @@ pub mod census;
 mod change_row;
 mod chunks;
 mod coordination;
+mod copying;
 #[doc(hidden)]
 pub mod counters;
 pub mod deletion;
@@ -23,6 +24,7 @@ pub mod layout;
 mod listing;
 pub(crate) mod merge_patch;
 mod numbers;
+mod outdated;
 pub mod overlay;
 #[doc(hidden)]
 pub mod past;

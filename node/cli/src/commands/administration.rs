@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
 use super::objects::read;
-use super::{aligned, description, health, repartition, ros_types, slow};
+use super::{aligned, description, health, repartition, retention, ros_types, slow};
 use crate::output::{self, Failure, Format, plain};
 use crate::terminal;
 
@@ -102,6 +102,7 @@ pub(super) async fn collection(
                 }
             };
             let body = description::settings::<UpdateBody>(client, &name, file.as_deref(), &given).await?;
+            Box::pin(retention::announce(client, format, &name, &body)).await;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,

@@ -1,40 +1,42 @@
-//! Reclaims the disk space of deleted, expired and overwritten rows.
-//!
-//! While the disk policy requests space, a few deletes are enough to trigger a rewrite, and journals, the log
-//! and old snapshots are also released. Otherwise a replica is rewritten when its files are mostly obsolete:
-//! see [`garbage`].
-
-mod garbage;
+//! Frees disk space in the [order](odgm_shard_server::replication::reclaim_order) that costs users the least.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{GroupId, ReplicaId};
-use odgm_shard_server::replication::Reclaim;
+use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::replication::reclaim_order::{
+    MIN_HISTORY_BYTES, ReclaimOrder, Shortfall, Stage, history_limit,
+};
+use odgm_shard_server::replication::{DiskPolicy, Reclaim, Role};
+use odgm_storage::composite::DiskMeasurement;
 use odgm_transport::uptime;
-use tokio::time::Instant;
+use tokio::sync::watch;
 
-use self::garbage::{Garbage, is_mostly_obsolete};
 use crate::disk::local::LocalDisk;
 use crate::member::table::RunningReplica;
 
-/// Minimum interval between rounds while disk space is low. If the last round took longer, its duration is
-/// used instead.
-const INTERVAL: Duration = Duration::from_secs(2);
-/// While disk space is low, data is rewritten when more than one in this many rows has been deleted since the
-/// last rewrite.
-const COMPACT_RATIO: u64 = 64;
-/// Minimum interval between rounds while disk space is not low.
-const BACKGROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit on the average read rate for counting live rows. It is based on bytes rather than time, so that a
-/// busy machine does not postpone the next round.
-const COUNT_BYTES_PER_SECOND: u64 = 16 << 20;
+/// The time between two rounds.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between two flushes of everything, while writes are refused.
+const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(2);
+/// The rounds for which a refused write counts as needed. Its client may pause before it retries.
+const REFUSAL_ROUNDS: u32 = 20;
+/// What counts as missing at least while writes are refused. The log may lack a segment.
+const MIN_MISSING_BYTES: u64 = 4 << 20;
+/// A snapshot is taken if it frees this part of the disk, divided among the replicas.
+const WORTHWHILE_PART: u64 = 64;
+const MIN_WORTHWHILE_BYTES: u64 = 1 << 20;
 
-/// Reclaims space until the node stops.
-pub(crate) async fn follow(disk: Arc<LocalDisk>) {
-    let both = async { tokio::join!(while_short(&disk), in_background(&disk)) };
-    disk.member.stop.run_until_cancelled(both).await;
+/// Reclaims space. Never returns.
+pub(super) async fn follow(disk: &LocalDisk, policies: watch::Receiver<DiskPolicy>) {
+    // Snapshots and flushes can wait for the space that later stages free.
+    let (stage, stages) = watch::channel(Stage::Nothing);
+    tokio::join!(
+        decide(disk, &policies, stage),
+        free_snapshots(disk, stages),
+        give_back(disk, policies.clone())
+    );
 }
 
 /// Rewrites the data of a replica without the obsolete rows, and releases the files that held them: the
@@ -48,123 +50,152 @@ pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard_server::Resu
     }
 }
 
-async fn in_background(disk: &LocalDisk) {
-    let mut known: BTreeMap<(GroupId, ReplicaId), Garbage> = BTreeMap::new();
-    let mut counted_bytes = 0;
+async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, published: watch::Sender<Stage>) {
+    let (mut order, mut churn, mut refused) = (ReclaimOrder::default(), 0, (0, 0));
+    let (storage, shards) = (&disk.stores.storage, &disk.member.shards);
     loop {
-        let pause = Duration::from_secs(std::mem::take(&mut counted_bytes) / COUNT_BYTES_PER_SECOND);
-        uptime::pause(BACKGROUND_INTERVAL.max(pause)).await;
-        let mut before = std::mem::take(&mut known);
-        // A replica that is removed during the round must not be held open.
-        let groups: Vec<GroupId> = disk.member.shards.all().into_iter().map(|(group, _)| group).collect();
-        for running in groups.into_iter().filter_map(|group| disk.member.shards.get(group)) {
-            let id = (running.group, running.record.replica);
-            let garbage = before.remove(&id).unwrap_or_else(|| Garbage::new(disk.member.now()));
-            let garbage = known.entry(id).or_insert(garbage);
-            // A rewrite initially needs free space. If there is not enough, `while_short` decides.
-            let has_space = disk.stores.storage.disk_measurement().shortage().is_none();
-            if garbage.observe(running.data.churn(), disk.member.now())
-                && has_space
-                && let Err(error) = collect(disk, &running, garbage, &mut counted_bytes).await
-                && !running.stop.is_cancelled()
-            {
-                tracing::warn!(group = %running.group, %error, "failed to reclaim the space of deleted data");
-            }
-        }
-    }
-}
-
-/// Counts the live rows of a replica if a count is due, and rewrites the replica if it is mostly obsolete.
-/// Bytes read without a resulting rewrite are added to `counted_bytes`.
-async fn collect(
-    disk: &LocalDisk,
-    running: &RunningReplica,
-    garbage: &mut Garbage,
-    counted_bytes: &mut u64,
-) -> odgm_shard_server::Result<()> {
-    let data = running.data.clone();
-    let (mut stored_bytes, [rows, ..]) =
-        blocking(move || Ok((data.stored_bytes()?, data.statistics().rows))).await?;
-    if let Some(raft) = &running.replica.raft {
-        stored_bytes = stored_bytes.max(raft.checkpoint_bytes().await);
-    }
-    if !garbage.is_due(stored_bytes, rows, disk.member.now()) {
-        return Ok(());
-    }
-    let data = running.data.clone();
-    let is_obsolete = blocking(move || is_mostly_obsolete(&*data.view(), stored_bytes)).await;
-    *counted_bytes += if matches!(is_obsolete, Ok(false)) { stored_bytes / 2 } else { 0 };
-    // A failure backs off like a rewrite that did not help.
-    garbage.note_count(!matches!(is_obsolete, Ok(false)), disk.member.now());
-    if is_obsolete? {
-        let (collection, partition) = (&running.collection, running.partition);
-        tracing::info!(%collection, %partition, stored_bytes, "compacting a replica whose files are mostly obsolete");
-        let _one = running.compacted.lock().await;
-        compact(running).await?;
-    }
-    Ok(())
-}
-
-async fn while_short(disk: &LocalDisk) {
-    let (mut deleted, mut pause) = (BTreeMap::new(), INTERVAL);
-    loop {
-        uptime::pause(pause).await;
-        let began = Instant::now();
-        match disk.take_reclaim() {
-            Reclaim::Nothing => {}
-            Reclaim::DeletedRows => rewrite_data(disk, &mut deleted).await,
-            Reclaim::Everything => reclaim_everything(disk, &mut deleted).await,
-        }
-        pause = INTERVAL.max(began.elapsed());
-    }
-}
-
-/// Rewrites the data first, because a snapshot retains the old data files. The logs are also purged during
-/// the rewrite, which may be waiting for their space.
-async fn reclaim_everything(disk: &LocalDisk, deleted: &mut BTreeMap<GroupId, u64>) {
-    let mut rewriting = std::pin::pin!(rewrite_data(disk, deleted));
-    let (mut is_rewritten, mut timeout) = (false, INTERVAL);
-    while !is_rewritten {
-        is_rewritten = tokio::time::timeout(timeout, &mut rewriting).await.is_ok();
-        let began = Instant::now();
-        purge_logs(disk).await;
-        timeout = INTERVAL.max(began.elapsed());
-    }
-}
-
-/// Rewrites one replica at a time. `deleted` holds each replica's delete count at its last rewrite.
-async fn rewrite_data(disk: &LocalDisk, deleted: &mut BTreeMap<GroupId, u64>) {
-    for (group, running) in disk.member.shards.all() {
-        let (data, before) = (running.data.clone(), deleted.get(&group).copied().unwrap_or(0));
-        let rewritten = blocking(move || {
-            let held = data.statistics();
-            let deletes = held.operations.deletes;
-            let compacts = deletes.saturating_sub(before) * COMPACT_RATIO > held.rows.iter().sum();
-            if compacts {
-                data.compact()?;
-            }
-            data.give_back()?;
-            Ok(if compacts { deletes } else { before })
-        });
-        match rewritten.await {
-            Ok(deletes) => drop(deleted.insert(group, deletes)),
-            Err(error) => tracing::warn!(%group, %error, "failed to reclaim the space of deleted data"),
-        }
-    }
-}
-
-async fn purge_logs(disk: &LocalDisk) {
-    for (group, running) in disk.member.shards.all() {
-        if let Some(raft) = &running.replica.raft
-            && let Err(error) = raft.give_back().await
+        uptime::pause(INTERVAL).await;
+        let (policy, measured) = (policies.borrow().clone(), storage.disk_measurement());
+        let [value, upload] = disk.budget.take_refused_bytes();
+        refused = match (DiskMeasurement::space_for_values(value).max(upload), refused) {
+            (0, (_, REFUSAL_ROUNDS..)) => (0, REFUSAL_ROUNDS),
+            (0, (bytes, rounds)) => (bytes, rounds + 1),
+            (bytes, _) => (bytes, 0),
+        };
+        let written = match storage.is_idle() {
+            true => churn,
+            false => shards.all().iter().map(|(_, running)| running.data.churn().bytes).sum(),
+        };
+        let (free, kept) = (measured.free().bytes, measured.kept().bytes);
+        let lacks_bytes = policy.report.is_low && policy.reclaim == Reclaim::Everything;
+        let mut shortfall = Shortfall {
+            total: measured.total.bytes,
+            free,
+            needed: kept.saturating_add(refused.0).max(if lacks_bytes {
+                free.saturating_add(MIN_MISSING_BYTES)
+            } else {
+                0
+            }),
+            written: written.saturating_sub(std::mem::replace(&mut churn, written)),
+            ..Shortfall::default()
+        };
+        let needs_all = policy.report.is_behind || policy.reclaim == Reclaim::DeletedRows;
+        let data = storage.reclaim(if needs_all { u64::MAX } else { shortfall.wanted() - kept });
+        let is_blocked = policy.has_low_peers()
+            && shards.all().iter().any(|(_, it)| !it.blocking_voters(&policy).is_empty());
+        shortfall.pending = data.pending_bytes;
+        if is_blocked && !policy.report.is_low {
+            shortfall.requested = Stage::History;
+        } else if data.is_postponed || policy.report.is_behind || data.dead_bytes > free.saturating_sub(kept)
         {
-            tracing::warn!(%group, %error, "failed to reclaim log space");
+            shortfall.requested = Stage::DeadBytes;
+        }
+        let stage = order.next(&shortfall);
+        if stage > Stage::Nothing {
+            tracing::debug!(?stage, ?shortfall, ?data, "reclaiming disk space");
+            published.send_replace(stage);
+        }
+        let dependent = if stage >= Stage::Chunks || lacks_bytes {
+            dependent_replicas(disk, &policy, &shortfall)
+        } else {
+            Vec::new()
+        };
+        if stage >= Stage::Chunks {
+            dependent.iter().for_each(|running| running.object.remove_replaced_files());
+        }
+        // Deletes must not fill the reserve with copies of their values.
+        disk.budget.set_trims_history(
+            !dependent.is_empty() && (free < kept / 2 || !shards.history_limits().is_empty()),
+        );
+        if stage == Stage::History {
+            limit_history(disk, dependent, &shortfall).await;
+        } else if order.has_calmed() && !shards.history_limits().is_empty() {
+            shards.limit_history(&disk.member.records(), BTreeMap::new());
         }
     }
-    if let Some(system) = disk.member.system()
-        && let Err(error) = system.raft.give_back().await
-    {
-        tracing::debug!(%error, "failed to reclaim log space of the system shard");
+}
+
+/// Returns the serving replicas whose partitions cannot accept writes without more space, on this node or another.
+fn dependent_replicas(
+    disk: &LocalDisk,
+    policy: &DiskPolicy,
+    shortfall: &Shortfall,
+) -> Vec<Arc<RunningReplica>> {
+    let is_dependent = |running: &Arc<RunningReplica>| {
+        let status = running.replica.state.status().borrow().clone();
+        let voters: Vec<_> = status.voters.iter().map(|(_, node)| *node).collect();
+        let needs_this_disk = match running.replica.raft {
+            Some(_) => status.role == Role::Serving && !policy.has_majority_elsewhere(&voters),
+            // Its history is its own.
+            None => true,
+        };
+        let is_short =
+            shortfall.missing() > 0 && needs_this_disk || !running.blocking_voters(policy).is_empty();
+        is_short && !running.limits.borrow().is_volatile
+    };
+    disk.member.shards.all().into_iter().map(|(_, running)| running).filter(is_dependent).collect()
+}
+
+async fn limit_history(disk: &LocalDisk, replicas: Vec<Arc<RunningReplica>>, shortfall: &Shortfall) {
+    let size = |running: Arc<RunningReplica>| {
+        Some((running.group, running.replica.state.view().history_bytes().ok()?))
+    };
+    let sizes = blocking(move || Ok(replicas.into_iter().filter_map(size).collect())).await;
+    let (sizes, mut limits): (BTreeMap<GroupId, u64>, _) =
+        (sizes.unwrap_or_default(), disk.member.shards.history_limits());
+    let all = sizes.values().sum();
+    let (needed, wanted) = match shortfall.missing() {
+        // Other nodes do not report how much they lack.
+        0 => (0, all / 4),
+        missing => (shortfall.needed.saturating_sub(shortfall.free), missing),
+    };
+    for (group, bytes) in sizes {
+        let is_shrinking =
+            limits.get(&group).is_some_and(|limit| bytes > limit + limit / 4 + MIN_HISTORY_BYTES);
+        if let Some(limit) = history_limit(bytes, all, needed, wanted).filter(|_| !is_shrinking) {
+            tracing::warn!(%group, bytes, limit, "discarding the oldest history to free disk space");
+            limits.insert(group, limit);
+        }
+    }
+    disk.member.shards.limit_history(&disk.member.records(), limits);
+}
+
+async fn free_snapshots(disk: &LocalDisk, mut stages: watch::Receiver<Stage>) {
+    while stages.changed().await.is_ok() {
+        let (replicas, measured) = (disk.member.shards.all(), disk.stores.storage.disk_measurement());
+        let bytes = (measured.total.bytes / WORTHWHILE_PART).min(measured.kept().bytes / 4);
+        let bytes = (bytes / replicas.len().max(1) as u64).max(MIN_WORTHWHILE_BYTES);
+        let log_bytes = if *stages.borrow() >= Stage::Log { bytes } else { u64::MAX };
+        for (group, running) in replicas {
+            if let Some(raft) = &running.replica.raft
+                && let Err(error) = raft.free_space(bytes, log_bytes).await
+            {
+                tracing::debug!(%group, %error, "failed to reclaim the space of snapshots");
+            }
+        }
+    }
+}
+
+/// Empties the journals and the logs, however small, while writes are refused.
+async fn give_back(disk: &LocalDisk, mut policies: watch::Receiver<DiskPolicy>) {
+    while let Ok(reclaim) = policies.wait_for(|it| it.reclaim > Reclaim::Nothing).await.map(|it| it.reclaim) {
+        let began = tokio::time::Instant::now();
+        for (group, running) in disk.member.shards.all() {
+            let data = running.data.clone();
+            let mut outcome = blocking(move || data.give_back()).await;
+            if let (Some(raft), Reclaim::Everything) = (&running.replica.raft, reclaim) {
+                outcome = outcome.and(raft.give_back().await);
+            }
+            if let Err(error) = outcome {
+                tracing::warn!(%group, %error, "failed to reclaim log space");
+            }
+        }
+        if let Some(system) = disk.member.system().filter(|_| reclaim == Reclaim::Everything)
+            && let Err(error) = system.raft.give_back().await
+        {
+            tracing::debug!(%error, "failed to reclaim log space of the system shard");
+        }
+        uptime::pause(GIVE_BACK_INTERVAL.max(began.elapsed())).await;
     }
 }
 

@@ -2,20 +2,19 @@
 //! In the same round, it fits the history of the collections in memory into their budget.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::gauge;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::BOUNDED_COMMANDS;
-use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, Reclaim, Role, memory_policy};
+use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, memory_policy};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_transport::uptime;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::disk::local::LocalDisk;
+use crate::disk::reclaim;
 use crate::member::leadership;
 
 /// Interval between disk measurements. The request budget bounds how much clients can write in between.
@@ -24,21 +23,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between leadership transfer attempts while the disk is nearly full.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
-/// History stays trimmed until there has been enough free space for this long.
-const TRIM_FOR_AT_LEAST: Duration = Duration::from_secs(60);
 
 /// Monitors disk space until the node stops.
 pub(crate) async fn watch(disk: Arc<LocalDisk>) {
     let (policy, policies) = watch::channel(DiskPolicy::decide(&DiskFacts::default()));
     // Transfers take time, and disk measurements must continue during them.
+    let reclaiming = disk.member.stop.run_until_cancelled(reclaim::follow(&disk, policies.clone()));
     let transfers = disk.member.stop.run_until_cancelled(transfer_leadership(&disk, policies));
-    tokio::join!(decide(&disk, policy), transfers);
+    tokio::join!(decide(&disk, policy), transfers, reclaiming);
 }
 
 async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
     let mut pause = Duration::ZERO;
     let mut logged = DiskMeasurement::default();
-    let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
+    let mut refuses = false;
     while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
         let memory = disk.stores.storage.memory().measure();
         disk.member
@@ -64,19 +62,20 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         apply(disk, &policy, &measured);
         update_metrics(&measured);
         log_change(disk, &std::mem::replace(&mut logged, measured), &measured);
-        disk.member.liveness.update(|own| policy.describe(behind, own));
+        // A replica can also be rebuilt in its own space. The report counts bytes that are written twice.
+        let replaceable =
+            behind.iter().filter_map(|group| Some(disk.member.shards.get(*group)?.data.size_bytes())).min();
+        let in_place = replaceable.unwrap_or(0).saturating_sub(measured.rewrite.bytes) / 2;
+        disk.member.liveness.update(|own| {
+            policy.describe(behind, own);
+            own.behind
+                .iter_mut()
+                .for_each(|it| it.snapshot_bytes = it.snapshot_bytes.saturating_add(in_place));
+        });
         // Skip this unless needed, because there may be thousands of shards.
         if refuses || policy.has_low_peers() {
             refuses = refuse_adds(disk, &policy);
         }
-        let for_follower = disk.trim_wanted.swap(false, Ordering::Relaxed);
-        let trims = for_follower || refuses || policy.reclaim == Reclaim::Everything;
-        if trims && trimmed.replace(Instant::now()).is_none() {
-            disk.member.shards.trim_history(&disk.member.records(), true);
-        } else if trimmed.take_if(|last| last.elapsed() > TRIM_FOR_AT_LEAST).is_some() {
-            disk.member.shards.trim_history(&disk.member.records(), false);
-        }
-        disk.budget.set_trims_history(trimmed.is_some());
         published.send_replace(policy);
     }
 }
@@ -86,7 +85,7 @@ fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
     disk.budget.set_room(policy.client_bytes, &reason);
     disk.raft_router.apply_disk_policy(policy);
     disk.mst_router.room().allow(policy.allowance.clone());
-    disk.want_reclaim(policy.reclaim);
+    disk.budget.set_spare_bytes(measured.free().minus(measured.kept()).bytes);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&disk.member.records()) < BOUNDED_COMMANDS {
@@ -139,10 +138,7 @@ fn log_change(disk: &LocalDisk, before: &DiskMeasurement, now: &DiskMeasurement)
 fn refuse_adds(disk: &LocalDisk, policy: &DiskPolicy) -> bool {
     let (mut refuses, map) = (false, disk.member.records());
     for (_, running) in disk.member.shards.all() {
-        let status = running.replica.state.status().borrow().clone();
-        let leads = status.role == Role::Serving && running.replica.raft.is_some();
-        let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
-        let blocking = if leads { policy.blocking_voters(&voters) } else { Vec::new() };
+        let blocking = running.blocking_voters(policy);
         let reason = (!blocking.is_empty()).then(|| {
             let names: Vec<String> = blocking.iter().map(|node| map.name_of(*node)).collect();
             format!("the disks of other replicas, on {}, are nearly full", names.join(" and "))

@@ -1,13 +1,13 @@
 //! The data shard replicas that run on this node or are waiting to be started or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, ReplicaRecord};
 use odgm_shard_server::repartition::ChangeTracker;
-use odgm_shard_server::replication::{Opened, Role, ShardStatus};
+use odgm_shard_server::replication::{DiskPolicy, Opened, Role, ShardStatus};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::{Limits, ObjectShard};
 use odgm_shard_server::state::{Retain, Settings};
@@ -19,9 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Storage;
 use crate::reports::progress::Sending;
-
-/// The history that a partition keeps while the disk is nearly full.
-const TRIMMED_HISTORY_BYTES: u64 = 1 << 20;
 
 /// A running replica.
 pub(crate) struct RunningReplica {
@@ -63,6 +60,17 @@ impl RunningReplica {
         status.serving.filter(|_| status.role != Role::Serving || self.object.answers())
     }
 
+    /// Returns the nodes with nearly full disks that the group needs for its majority, if this replica leads it.
+    pub(crate) fn blocking_voters(&self, policy: &DiskPolicy) -> Vec<NodeId> {
+        let status = self.replica.state.status().borrow().clone();
+        let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
+        if status.role == Role::Serving && self.replica.raft.is_some() {
+            policy.blocking_voters(&voters)
+        } else {
+            Vec::new()
+        }
+    }
+
     /// Returns whether clients can reach the partition. During a repartition, one layout is hidden.
     pub(crate) fn is_visible(&self) -> bool {
         self.limits.borrow().mode.is_visible()
@@ -101,8 +109,7 @@ pub(crate) struct Shards {
     /// Replicas on disk that are not assigned to this node, but that their groups had not released when this
     /// node started. They run until they are released.
     not_released: Mutex<BTreeMap<GroupId, ReplicaId>>,
-    /// Whether history is trimmed because the disk is nearly full.
-    trims_history: AtomicBool,
+    history_limits: Mutex<BTreeMap<GroupId, u64>>,
     /// The history that each replica in memory may keep; `None` until the budget is measured.
     memory_history_bytes: Mutex<Option<u64>>,
     /// The last revision of the records that this node has fully reconciled.
@@ -172,9 +179,14 @@ impl Shards {
         self.failing.lock().unpoisoned().clone()
     }
 
-    /// Trims the history of all shards, or restores the retention configured for their collections.
-    pub(crate) fn trim_history(&self, map: &ClusterMap, trims: bool) {
-        self.trims_history.store(trims, Ordering::Relaxed);
+    /// Returns the limits that a shortage of disk space has set on the history.
+    pub(crate) fn history_limits(&self) -> BTreeMap<GroupId, u64> {
+        self.history_limits.lock().unpoisoned().clone()
+    }
+
+    /// Replaces those limits. The other shards get the retention of their collections.
+    pub(crate) fn limit_history(&self, map: &ClusterMap, limits: BTreeMap<GroupId, u64>) {
+        *self.history_limits.lock().unpoisoned() = limits;
         self.apply_settings(map);
     }
 
@@ -188,14 +200,14 @@ impl Shards {
     fn apply_settings(&self, map: &ClusterMap) {
         for (_, running) in self.all() {
             if let Some(collection) = map.collections.get(&running.collection) {
-                running.apply_settings(self.settings(&collection.record));
+                running.apply_settings(self.settings(running.group, &collection.record));
             }
         }
     }
 
     /// Returns the settings of a collection, with reduced history while the disk or the memory is nearly full.
-    pub(crate) fn settings(&self, collection: &CollectionRecord) -> Settings {
-        let for_disk = self.trims_history.load(Ordering::Relaxed).then_some(TRIMMED_HISTORY_BYTES);
+    pub(crate) fn settings(&self, group: GroupId, collection: &CollectionRecord) -> Settings {
+        let for_disk = self.history_limits.lock().unpoisoned().get(&group).copied();
         let for_memory =
             self.memory_history_bytes.lock().unpoisoned().filter(|_| collection.storage == Storage::Memory);
         let most = for_disk.into_iter().chain(for_memory).min().unwrap_or(u64::MAX);

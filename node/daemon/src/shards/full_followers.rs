@@ -3,30 +3,29 @@
 //! Log replication cannot do this: the deletes that would free space come after the values that do not fit.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use odgm_shard_server::replication::raft::MIN_STREAMED_BYTES;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_storage::data::fjall::MAX_REFERENCES;
-use odgm_storage::data::{DataView, Direction, Keyspace};
 use odgm_transport::uptime;
 
 use crate::disk::local::LocalDisk;
+use crate::disk::reclaim;
 use crate::member::table::RunningReplica;
 
 /// Minimum interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// Ratio of pause time to round time. A round reads data, and rounds may be unsuccessful for days.
+/// Ratio of pause time to round time. A round may rewrite data, and rounds may be unsuccessful for days.
 const SHARE: u32 = 10;
 
 /// Whether a snapshot fits on a follower's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fit {
     Whole,
-    WithoutHistory,
+    WithoutDeadData,
     TooLarge,
 }
 
@@ -49,7 +48,7 @@ pub(crate) async fn follow(disk: Arc<LocalDisk>) {
                 // A follower that has just fallen behind often recovers on its own once its node has
                 // reclaimed space.
                 if before.contains(&(group, node)) {
-                    disk.member.stop.run_until_cancelled(recover_follower(&disk, &running, node, fit)).await;
+                    disk.member.stop.run_until_cancelled(recover_follower(&running, node, fit)).await;
                 }
             }
         }
@@ -62,7 +61,7 @@ fn is_served(running: &RunningReplica) -> bool {
     running.replica.state.status().borrow().role == Role::Serving
 }
 
-async fn recover_follower(disk: &LocalDisk, running: &RunningReplica, node: NodeId, fit: Fit) {
+async fn recover_follower(running: &RunningReplica, node: NodeId, fit: Fit) {
     match (fit, &running.replica.raft) {
         (Fit::Whole, Some(raft)) => {
             let status = raft.status().borrow().clone();
@@ -72,56 +71,51 @@ async fn recover_follower(disk: &LocalDisk, running: &RunningReplica, node: Node
                 tracing::warn!(group = %running.group, %error, "failed to take a snapshot for a follower that is out of disk space");
             }
         }
-        (Fit::WithoutHistory, _) => disk.trim_wanted.store(true, Ordering::Relaxed),
+        (Fit::WithoutDeadData, _) => {
+            let _one = running.compacted.lock().await;
+            if let Err(error) = reclaim::compact(running).await {
+                tracing::warn!(group = %running.group, %error, "failed to compact a replica for a follower that is out of disk space");
+            }
+        }
         (Fit::Whole | Fit::TooLarge, _) => {}
     }
 }
 
-/// The files are smaller than the rows if the rows compress well or share payloads, and larger after deletes.
+/// `free_bytes` counts bytes that are written twice, as those of a snapshot file are. A checkpoint is written once.
 async fn measure(running: &RunningReplica, free_bytes: u64) -> Fit {
-    let data = running.data.clone();
+    let (data, state) = (running.data.clone(), running.replica.state.clone());
     let measuring = move || {
-        if data.size_bytes() * u64::from(MAX_REFERENCES) <= free_bytes {
-            Ok(Fit::Whole)
-        } else {
-            fit(&*data.view(), free_bytes)
-        }
+        let view = state.view();
+        anyhow::Ok(fit(data.size_bytes(), view.usage()?.bytes + view.history_bytes()?, free_bytes))
     };
-    let measured = async { anyhow::Ok(tokio::task::spawn_blocking(measuring).await??) };
+    let measured = async { tokio::task::spawn_blocking(measuring).await? };
     measured.await.unwrap_or_else(|error| {
         tracing::warn!(group = %running.group, %error, "failed to measure the data size of a shard");
         Fit::TooLarge
     })
 }
 
-/// Sums the row sizes, stopping once they exceed `free_bytes`.
-fn fit(view: &dyn DataView, mut free_bytes: u64) -> odgm_storage::Result<Fit> {
-    for keyspace in [Keyspace::Data, Keyspace::Index, Keyspace::Meta, Keyspace::History] {
-        for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
-            let (key, value) = row?;
-            match free_bytes.checked_sub((key.len() + value.len()) as u64) {
-                Some(left) => free_bytes = left,
-                None if keyspace == Keyspace::History => return Ok(Fit::WithoutHistory),
-                None => return Ok(Fit::TooLarge),
-            }
-        }
+/// The files are smaller than the rows if the rows compress well or share payloads, and larger after deletes.
+fn fit(file_bytes: u64, row_bytes: u64, free_bytes: u64) -> Fit {
+    let sent = |files: u64| {
+        if files >= MIN_STREAMED_BYTES { files / 2 } else { row_bytes.min(files * u64::from(MAX_REFERENCES)) }
+    };
+    if sent(file_bytes) <= free_bytes {
+        Fit::Whole
+    } else if row_bytes < file_bytes - file_bytes / 4 && sent(row_bytes) <= free_bytes {
+        Fit::WithoutDeadData
+    } else {
+        Fit::TooLarge
     }
-    Ok(Fit::Whole)
 }
 
 #[cfg(test)]
 mod tests {
-    use odgm_storage::data::{ApplicationDataStorage, Durability, MemoryData, WriteBatch};
-
     use super::*;
 
     #[test]
-    fn history_is_discarded_only_where_that_helps() {
-        let (data, mut batch) = (MemoryData::new(1 << 20), WriteBatch::default());
-        batch.put(Keyspace::Data, "k", vec![0; 99]);
-        batch.put(Keyspace::History, "k", vec![0; 199]);
-        data.write(batch, Durability::Later).unwrap();
-        let fits = [99, 100, 299, 300].map(|room| fit(&*data.view(), room).unwrap());
-        assert_eq!(fits, [Fit::TooLarge, Fit::WithoutHistory, Fit::WithoutHistory, Fit::Whole]);
+    fn the_leader_compacts_only_where_that_helps() {
+        let fits = [49, 50, 149, 150].map(|mib| fit(300 << 20, 100 << 20, mib << 20));
+        assert_eq!(fits, [Fit::TooLarge, Fit::WithoutDeadData, Fit::WithoutDeadData, Fit::Whole]);
     }
 }

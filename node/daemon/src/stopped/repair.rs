@@ -157,9 +157,7 @@ impl Salvage<'_> {
             self.contents.keep_in_memory(stored(group), replica.0)?;
         }
         let copy = damage::salvage(&self.contents, assigned, self.dir);
-        copy.map(Some).with_context(|| {
-            format!("copying replica {replica} of group {group}, which needs as much free space as its data")
-        })
+        copy.map(Some).with_context(|| format!("copying replica {replica} of group {group}"))
     }
 
     fn commit(

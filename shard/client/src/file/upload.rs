@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use odgm_shard_protocol::model::file::{FILE_ENCODING, MAX_VALUE_BYTES, Manifest, chunk_key};
+use odgm_shard_protocol::model::file::{
+    FILE_ENCODING, MAX_VALUE_BYTES, Manifest, UPLOAD_ENCODING, UPLOAD_REVISION, chunk_key,
+};
 use odgm_shard_protocol::protocol::Code;
 
 use super::local::{Hasher, Local, blocking, failure, hash, spans};
@@ -102,6 +104,9 @@ async fn store(
             (0..manifest.chunks.len()).filter(|index| lacking.remove(&manifest.chunks[*index])),
         );
         let is_current = own.as_ref().is_some_and(|own| Manifest::parse(&own.value).as_ref() == Ok(manifest));
+        if missing.len() > 1 {
+            announce(remote, missing.iter().map(|index| manifest.span(*index).1).sum()).boxed().await?;
+        }
         if !missing.is_empty() {
             remote
                 .for_each((manifest, missing), reporter, |index| {
@@ -118,6 +123,22 @@ async fn store(
         has_written = true;
     }
     Err(refused(Code::Conflict, format!("other clients change {remote} or its entries too often")))
+}
+
+/// Fails if the disk or the quota has no space for the chunks.
+async fn announce(remote: &Remote, bytes: u64) -> Result<()> {
+    let Remote { collection, key, .. } = remote;
+    let put = &Edit::Put(Put { encoding: UPLOAD_ENCODING.to_owned(), ..Put::value(bytes.to_string()) });
+    let asked = remote.repeat(|client| {
+        async move {
+                client.edit(collection, key, put.clone(), Condition::Revision(UPLOAD_REVISION), None).await
+            }
+            .boxed()
+    });
+    match asked.await {
+        Err(error) if error.code() != Some(Code::Conflict) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 async fn send(remote: &Remote, source: &Local, manifest: &Manifest, index: usize) -> Result<u64> {

@@ -260,6 +260,11 @@ pub enum Upkeep {
     /// An undo reverts the changes from this revision on. The history may grow to three times its size and count to
     /// keep them, so that the undo does not displace what it needs. Requires that all nodes read `REPLACED_VALUES`.
     HoldPast(u64),
+    /// From now on, the chunk of a file counts against the history only once it is removed. Requires that all nodes read
+    /// `SHARED_CHUNKS`.
+    ShareChunks,
+    /// Marks the captured values with these commit times as outdated. Requires that all nodes read `OUTDATED_VALUES`.
+    MarkOutdated(Vec<(ObjectKey, u64)>),
 }
 
 /// A command as submitted by a client.

@@ -11,6 +11,10 @@ use crate::object::{EntryName, ObjectId, ObjectKey, Value};
 pub const FILE_ENCODING: &str = "odgm/file";
 /// The encoding of a chunk.
 pub const CHUNK_ENCODING: &str = "odgm/chunk";
+/// The encoding of a put that only asks whether an upload fits. Its payload is the number of bytes, in decimal.
+pub const UPLOAD_ENCODING: &str = "odgm/upload";
+/// The condition of that put. It never holds, so every version answers `CONFLICT` unless it refuses the upload.
+pub const UPLOAD_REVISION: u64 = (1 << 53) - 1;
 /// The size of the largest value that any node accepts.
 pub const MAX_VALUE_BYTES: u64 = 8 << 20;
 const CHUNK_PREFIX: &str = "odgm.chunk.";

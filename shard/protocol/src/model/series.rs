@@ -63,6 +63,11 @@ impl Mark {
 pub trait SampleExpiry: Debug + Send + Sync {
     /// Returns the time of a sample plus its retention, or `None` if the key belongs to no series.
     fn expires_unix_ms(&self, key: &ObjectKey) -> Option<u64>;
+
+    /// Returns whether a sample outlives its retention, because it keeps this stored deadline.
+    fn keeps_deadline(&self, _key: &ObjectKey, _stored_unix_ms: u64) -> bool {
+        false
+    }
 }
 
 /// `step` and `of`: one result for each interval of a series.

@@ -80,6 +80,9 @@ impl ReplyEncoder {
     pub fn expires_unix_ms(&self, key: &ObjectKey, written: u64, stored: u64) -> u64 {
         match time_of(key).and_then(|_| self.series.as_ref()?.expires_unix_ms(key)) {
             Some(derived) if stored > 0 && derived.abs_diff(stored) < SAME_DEADLINE_MS => stored,
+            Some(_) if self.series.as_ref().is_some_and(|it| it.keeps_deadline(key, stored)) => {
+                self.by_wall_clock(written, stored)
+            }
             Some(derived) => derived,
             None if Mark::decode(key, stored).is_some() => 0,
             None => self.by_wall_clock(written, stored),

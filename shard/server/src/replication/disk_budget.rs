@@ -3,11 +3,15 @@
 //!
 //! The node updates the budget several times a second. Until the first update, it is unlimited.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::unpoisoned::Unpoisoned;
+
+/// How long a snapshot must fit only in place of its replica before that is rebuilt. Space may be reclaimed meanwhile.
+const CRAMPED_TIME: Duration = Duration::from_secs(10);
 
 /// The disk space budget as of the last disk check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +42,8 @@ struct State {
     /// Bytes of values that were accepted and are not applied yet.
     unapplied_bytes: u64,
     behind: BTreeSet<GroupId>,
+    /// The uptimes of the first and the last offer of a snapshot that fits only in place of the replica.
+    cramped: BTreeMap<GroupId, (Duration, Duration)>,
     full_followers: BTreeSet<(GroupId, NodeId)>,
 }
 
@@ -109,7 +115,36 @@ impl Room {
     }
 
     pub(super) fn catches_up(&self, group: GroupId) {
-        self.lock().behind.remove(&group);
+        let mut state = self.lock();
+        state.behind.remove(&group);
+        state.cramped.remove(&group);
+    }
+
+    /// Records that a snapshot did not fit beside a replica of `own_bytes`.
+    pub(super) fn lacks_space_for_snapshot(
+        &self,
+        group: GroupId,
+        needed_bytes: u64,
+        own_bytes: u64,
+        uptime: Duration,
+    ) {
+        let mut state = self.lock();
+        state.behind.insert(group);
+        let free = state.allowance.snapshot_bytes.saturating_mul(2);
+        let earlier = state.cramped.remove(&group).filter(|(_, last)| uptime < *last + CRAMPED_TIME);
+        if free < needed_bytes && needed_bytes - free <= own_bytes && group != GroupId::SYSTEM {
+            state.cramped.insert(group, (earlier.map_or(uptime, |(first, _)| first), uptime));
+        }
+    }
+
+    /// Returns whether a replica can catch up only by giving up its data first.
+    pub(crate) fn is_cramped(&self, group: GroupId, uptime: Duration) -> bool {
+        let offers = self.lock().cramped.get(&group).copied();
+        offers.is_some_and(|(first, last)| last >= first + CRAMPED_TIME && uptime < last + CRAMPED_TIME)
+    }
+
+    pub(crate) fn forget_cramped(&self, group: GroupId) {
+        self.lock().cramped.remove(&group);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

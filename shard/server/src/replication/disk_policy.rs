@@ -51,7 +51,7 @@ pub enum Reclaim {
     Nothing,
     /// Deleted rows. Nothing else helps when inodes are scarce: a new snapshot would use more of them.
     DeletedRows,
-    /// Also the log, snapshot files and most of the history.
+    /// Whatever is needed, in the [order of reclaiming](super::reclaim_order).
     Everything,
 }
 
@@ -126,6 +126,11 @@ impl DiskPolicy {
             return Vec::new();
         }
         voters.iter().copied().filter(|voter| self.low_peers.contains(voter)).collect()
+    }
+
+    /// Returns whether a group with these voters can accept writes without this node's disk.
+    pub fn has_majority_elsewhere(&self, voters: &[NodeId]) -> bool {
+        is_majority(voters.iter().copied(), |voter| self.allowance.others_with_room.contains(&voter))
     }
 
     /// Writes the report into the node's status. `groups` are those that lag for lack of space.

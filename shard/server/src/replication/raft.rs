@@ -26,7 +26,7 @@ pub use repair::pins::Pin;
 pub use repair::quarantine::AppendsPaused;
 pub(crate) use repair::restored::RestoredGroups;
 pub use shard::{Progress, RaftShard};
-pub use store::snapshot::{ReplicaData, describe};
+pub use store::snapshot::{MIN_STREAMED_BYTES, ReplicaData, describe};
 #[doc(hidden)]
 pub use types::Vote;
 #[doc(hidden)]

@@ -98,7 +98,7 @@ impl Salvaged {
             is_renumbered = holes.iter().any(|hole| hole.keyspace == Keyspace::Meta);
         } else {
             staged = Staged::create(parent, &replica)?;
-            holes = replica.copy_rows(&**staged.data())?;
+            holes = staged.link_rows(&replica)?;
             is_renumbered = lacks_counters(&*staged.data().view(), &holes)?;
             if !holes.is_empty() {
                 rebuild(&**staged.data(), &holes)?;

@@ -246,6 +246,7 @@ impl<R: Runtime> RequestHandler<R> {
             return Ok(Some(Parsed::Staged(held)));
         }
         self.check_formats(&request.command)?;
+        self.check_upload(&request.command.operation)?;
         self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;
         Ok(Some(Parsed::Command(request)))

@@ -121,6 +121,9 @@ pub struct Budget {
     disk_bytes: AtomicU64,
     /// Whether a command was rejected for lack of disk space.
     lacked: AtomicBool,
+    /// The free space beyond the reserve, and the most that a rejected value and a rejected upload have asked for.
+    spare_bytes: AtomicU64,
+    refused_bytes: [AtomicU64; 2],
     /// Whether the history is being trimmed to free disk space.
     pub(super) trims_history: AtomicBool,
     /// The reason reported for a rejected command.
@@ -144,6 +147,8 @@ impl Budget {
             open: Arc::new(Semaphore::new(OPEN_STREAMS)),
             disk_bytes: AtomicU64::new(u64::MAX),
             lacked: AtomicBool::new(false),
+            spare_bytes: AtomicU64::new(u64::MAX),
+            refused_bytes: Default::default(),
             trims_history: AtomicBool::new(false),
             full: Mutex::new("".into()),
             refusers: Mutex::default(),
@@ -190,6 +195,26 @@ impl Budget {
         self.lacked.swap(false, Ordering::Relaxed)
     }
 
+    /// Sets the size of the largest upload that fits on the disk.
+    pub fn set_spare_bytes(&self, bytes: u64) {
+        self.spare_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the sizes of the largest value and of the largest upload that were rejected since the last call.
+    pub fn take_refused_bytes(&self) -> [u64; 2] {
+        self.refused_bytes.each_ref().map(|bytes| bytes.swap(0, Ordering::Relaxed))
+    }
+
+    /// Returns the spare bytes as the error if an upload does not fit.
+    pub(super) fn admit_upload(&self, bytes: u64) -> Result<(), u64> {
+        let spare = self.spare_bytes.load(Ordering::Relaxed);
+        if bytes > spare {
+            self.refused_bytes[1].fetch_max(bytes, Ordering::Relaxed);
+            return Err(spare);
+        }
+        Ok(())
+    }
+
     /// Returns the bytes of in-flight requests.
     pub fn taken_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.free_bytes.load(Ordering::Relaxed)) as u64
@@ -204,6 +229,7 @@ impl Budget {
         });
         taken.map(drop).map_err(|_| {
             self.lacked.store(true, Ordering::Relaxed);
+            self.refused_bytes[0].fetch_max(bytes, Ordering::Relaxed);
             self.full.lock().unpoisoned().clone()
         })
     }

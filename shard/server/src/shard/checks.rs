@@ -6,6 +6,9 @@ use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
+use odgm_shard_protocol::model::ClaimEntry;
+use odgm_shard_protocol::object::ObjectKey;
+
 use super::handler::RequestHandler;
 use super::quota::{is_large_put, is_renewal};
 use super::refusal;
@@ -106,7 +109,24 @@ impl<R: Runtime> RequestHandler<R> {
             Some(reason) => Err(reason),
             None => self.budget.claim_disk_space(queue::size(command) as u64),
         };
-        refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
+        match refused {
+            Err(reason) if !self.renews_hold(&command.operation) => {
+                Err(Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether an operation renews a lock or a claim. Their values are small.
+    fn renews_hold(&self, operation: &Operation) -> bool {
+        let is_lock = |key: &ObjectKey| {
+            self.state.view().head(&key.object).is_ok_and(|head| head.is_none_or(|it| it.is_lock))
+        };
+        is_renewal(operation)
+            && operation
+                .keys()
+                .iter()
+                .all(|key| ClaimEntry::of(key).is_some() || key.entry.is_none() && is_lock(key))
     }
 
     /// Rejects a command that would exceed the collection's quota, or the memory of the node.

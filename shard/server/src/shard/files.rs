@@ -5,16 +5,25 @@ pub(super) mod grace;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, chunk_hash};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::unpoisoned::Unpoisoned;
 
+use tokio::sync::Notify;
+
 use self::grace::Grace;
 use crate::state::{Change, ChangeKind};
 
+/// The least time between two [hurried](FileUse::hurry) rounds.
+const HURRIED_ROUND: Duration = Duration::from_millis(1_500);
+
 #[derive(Debug, Default)]
-pub(super) struct FileUse(Mutex<Files>);
+pub(super) struct FileUse {
+    files: Mutex<Files>,
+    pub(super) hurried: Notify,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Files {
@@ -24,6 +33,8 @@ pub(super) struct Files {
     pub(super) search: Option<Search>,
     /// The objects that may have chunks.
     pub(super) known: BTreeMap<ObjectId, Grace>,
+    /// The uptime at the end of the last hurried round.
+    pub(super) hurried_at: Option<Duration>,
 }
 
 /// The progress of the search for the files from before this replica was serving.
@@ -37,7 +48,17 @@ pub(super) enum Search {
 
 impl FileUse {
     pub(super) fn lock(&self) -> MutexGuard<'_, Files> {
-        self.0.lock().unpoisoned()
+        self.files.lock().unpoisoned()
+    }
+
+    /// Starts a round now that also removes the replaced versions that nobody downloads, because space is short.
+    /// Returns `false` if one has just ended.
+    pub(super) fn hurry(&self, uptime: Duration) -> bool {
+        let is_due = self.lock().hurried_at.is_none_or(|ended| uptime >= ended + HURRIED_ROUND);
+        if is_due {
+            self.hurried.notify_one();
+        }
+        is_due
     }
 
     pub(super) fn set_serving(&self, serving: bool) {
@@ -71,13 +92,19 @@ impl FileUse {
     }
 
     /// Returns the revision at which a download has read the manifest, which is the attachment of its query.
-    pub(super) fn note_read(&self, key: &ObjectKey, attachment: Option<&[u8]>) -> Option<u64> {
+    pub(super) fn note_read(
+        &self,
+        key: &ObjectKey,
+        attachment: Option<&[u8]>,
+        uptime: fn() -> Duration,
+    ) -> Option<u64> {
         let chunk = chunk_hash(key)?;
         let started_at = attachment.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
         let mut files = self.lock();
         files.has_files = true;
         if let Some(grace) = files.known.get_mut(&key.object) {
             grace.note_read(chunk, started_at);
+            grace.read_at = Some(uptime());
         }
         started_at
     }

@@ -102,14 +102,13 @@ impl<R: Runtime> RequestHandler<R> {
         let check = move || if is_over() { Err(crate::Error::Timeout(timeout)) } else { Ok(()) };
         let typed = self.limits.borrow().typed.clone();
         let decoder = |key: &ObjectKey| typed.as_ref()?.decoder(key);
+        let is_of_names =
+            (list.keys_only || list.count_only) && !list.evaluates() && list.selection.thinning().is_none();
+        let names = is_of_names.then(|| list.selection.clone().without_payloads());
+        let selection = names.as_ref().unwrap_or(&list.selection);
         let rows: Rows<'_> = match &list.find {
             None if list.selection.is_of_samples() => {
-                let reader = SampleReader {
-                    view,
-                    selection: &list.selection,
-                    after: list.after.as_ref(),
-                    check: &check,
-                };
+                let reader = SampleReader { view, selection, after: list.after.as_ref(), check: &check };
                 let times = match list.selection.last().filter(|_| list.after.is_none()) {
                     Some(count) => {
                         reader.newest(count.get() as usize, R::wall_clock()).map_err(refusal::of)?
@@ -121,12 +120,11 @@ impl<R: Runtime> RequestHandler<R> {
                 Box::new(rows.map(|row| row.map(|it| (None, it.key, Record { time: it.time, ..it.record }))))
             }
             None => {
-                let rows = view.candidates(&list.selection, &list.filter, list.after.as_ref(), list.limit);
+                let rows = view.candidates(selection, &list.filter, list.after.as_ref(), list.limit);
                 Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))
             }
             Some(find) => {
-                let rows =
-                    view.find(&find.query, &list.selection, find.after.clone()).map_err(refusal::of)?;
+                let rows = view.find(&find.query, selection, find.after.clone()).map_err(refusal::of)?;
                 Box::new(rows.map(|row| row.map(|(value, key, record)| (Some(value), key, record))))
             }
         };

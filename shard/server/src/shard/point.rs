@@ -42,13 +42,14 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Serves a single-key read from a view. May block on disk I/O.
     pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
-        let download = self.files.note_read(&point.key, query.attachment.as_deref());
+        let download = self.files.note_read(&point.key, query.attachment.as_deref(), R::uptime);
         let found = match &point.transfer {
             Some(transfer) => {
                 self.send_delta(view, &point.key, transfer, &query).map(|payload| reply_to(&query, payload))
             }
             None => {
-                match download.map_or_else(|| view.get(&point.key), |at| self.chunk(view, &point.key, at)) {
+                let read = || if point.keys_only { view.describe(&point.key) } else { view.get(&point.key) };
+                match download.map_or_else(read, |at| self.chunk(view, &point.key, at)) {
                     Ok(Some(record)) => Ok(self.record_reply(plane, &point.key, record, point.keys_only)),
                     Ok(None) if point.missing_empty => return drop(query),
                     Ok(None) => match view.head(&point.key.object) {

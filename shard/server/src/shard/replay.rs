@@ -54,7 +54,9 @@ impl<R: Runtime> RequestHandler<R> {
         let changes: Box<dyn Iterator<Item = crate::Result<Change>> + Send> =
             match replay.selection.is_of_previous() {
                 true => Box::new(view.replaced(from, &replay.selection).map_err(refusal::of)?),
-                false => Box::new(view.changes(from, history.last, Direction::Forward)),
+                false => Box::new(view.changes_reading(from, history.last, Direction::Forward, |key| {
+                    replay.selection.has_payloads() && replay.selection.contains(key)
+                })),
             };
         let changes = changes.map(|mut change| {
             if let Ok(Change { kind: ChangeKind::Put(value), .. }) = &mut change

@@ -1,7 +1,8 @@
 //! The retention of a series: which samples it accepts, and when each expires. Uses no clock.
 //!
 //! A sample has no deadline. Its age is that which its name gave it on arrival, plus the time that has elapsed since,
-//! so a step of the clock ages no sample.
+//! so a step of the clock ages no sample. One from an earlier version or a backup can have a later deadline of its own,
+//! which it keeps until a user changes the retention.
 
 pub(super) mod sweep;
 #[cfg(test)]
@@ -12,6 +13,7 @@ use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::parameters::millis;
 
 use crate::Result;
+use crate::cluster::CollectionRecord;
 use crate::cluster::capture::{CaptureSpec, CapturedNames};
 use crate::ntp::unix_ms;
 use crate::replication::LogTime;
@@ -27,6 +29,8 @@ const DRIFT_MS: u64 = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retention {
     names: CapturedNames,
+    /// The retentions that also override later deadlines.
+    changed: CapturedNames,
     /// The size of the collection above which its oldest samples are dropped.
     pub(super) max_bytes: Option<u64>,
 }
@@ -55,8 +59,31 @@ impl Retention {
     pub fn new(captures: &[CaptureSpec], bytes: Option<u64>) -> Option<Self> {
         captures.iter().any(|capture| capture.series.is_some()).then(|| Retention {
             names: CapturedNames::new(captures),
+            changed: CapturedNames::new(&[]),
             max_bytes: bytes.filter(|_| captures.iter().all(|capture| capture.drop_oldest)),
         })
+    }
+
+    /// Returns the rule of a collection, or `None` if it is not a series.
+    pub fn of(collection: &CollectionRecord) -> Option<Self> {
+        let rule =
+            Retention::new(&collection.capture, collection.spec.limits.bytes.map(|size| size.bytes()))?;
+        let mut captures = collection.capture.clone();
+        captures
+            .iter_mut()
+            .filter(|it| !collection.changed_retentions.contains(&it.keys))
+            .for_each(|it| it.series = None);
+        Some(Retention { changed: CapturedNames::new(&captures), ..rule })
+    }
+
+    /// Returns whether a sample outlives its retention, because it keeps this stored deadline.
+    pub fn keeps_deadline(&self, key: &ObjectKey, stored_unix_ms: u64) -> bool {
+        stored_unix_ms > 0
+            && Mark::decode(key, stored_unix_ms).is_none()
+            && self
+                .expires_unix_ms(key)
+                .is_some_and(|derived| stored_unix_ms > derived.saturating_add(DRIFT_MS))
+            && self.changed.retention(key).is_none()
     }
 
     /// Returns the time of a sample plus its retention, or `None` for any other key.
@@ -88,11 +115,16 @@ impl Retention {
     }
 
     /// Like [`Retention::admit`] during a restore, which may still change the retention, so nothing is dropped. Exactly
-    /// the samples that expire in the backup get a mark, by which the tally tells them from its permanent keys.
+    /// the samples that expire in the backup get a mark or a later deadline, by which the tally tells them from its
+    /// permanent keys.
     pub(super) fn admit_restored(&self, operation: &mut Operation, time: &LogTime) {
         let mark = Mark::Kept { ahead_ms: time.ahead_ms }.encode();
         operation.replace_ttls(|key, ttl_ms| {
-            ttl_ms.map(|ttl_ms| self.expires_unix_ms(key).map_or(ttl_ms, |_| mark))
+            let deadline = time.unix_ms.saturating_sub(time.ahead_ms).saturating_add(ttl_ms?);
+            let is_retained = self
+                .expires_unix_ms(key)
+                .is_some_and(|derived| deadline <= derived.saturating_add(MAX_AHEAD_MS));
+            if is_retained { Some(mark) } else { ttl_ms }
         });
     }
 }

@@ -73,4 +73,8 @@ impl SampleExpiry for Series {
     fn expires_unix_ms(&self, key: &ObjectKey) -> Option<u64> {
         self.rule()?.expires_unix_ms(key)
     }
+
+    fn keeps_deadline(&self, key: &ObjectKey, stored_unix_ms: u64) -> bool {
+        stored_unix_ms > 0 && self.rule().is_some_and(|rule| rule.keeps_deadline(key, stored_unix_ms))
+    }
 }

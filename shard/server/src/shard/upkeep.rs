@@ -226,7 +226,8 @@ impl UpkeepTask {
         } else if tick.is_multiple_of(ASSUME_PUBLISHED_TICKS) {
             self.assume_published::<R>().await?;
         }
-        if tick.is_multiple_of(TRIM_TICKS) {
+        // A lowered limit may have to free disk space at once.
+        if tick.is_multiple_of(TRIM_TICKS) || self.trimmed.is_none() {
             self.trim_history::<R>().await?;
         }
         Ok(())

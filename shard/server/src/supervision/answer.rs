@@ -43,8 +43,8 @@ impl<R: Runtime> Supervisor<R> {
             }
             Message::Log { group } => return Some(Reply::Log(LogEnd::of(&*self.host.raft(group)?))),
             Message::Source { group } => return self.source(group).map(Reply::Source),
-            Message::Export { group, id } => {
-                return self.source(group).and_then(|_| self.export(group, from, id));
+            Message::Export { group, id } | Message::Verify { group, id } => {
+                return self.source(group).and_then(|_| self.export(&message, group, from, id));
             }
         }
         Some(Reply::Done)
@@ -65,7 +65,7 @@ impl<R: Runtime> Supervisor<R> {
         })
     }
 
-    fn export(&self, group: GroupId, to: PeerId, id: u64) -> Option<Reply> {
+    fn export(&self, request: &Message, group: GroupId, to: PeerId, id: u64) -> Option<Reply> {
         let mut exports = self.exports.lock().unpoisoned();
         if let Some((_, reply)) = exports.get(&(group, to)).filter(|(known, _)| *known == id) {
             return Some(reply.get().cloned().unwrap_or(Reply::Exporting));
@@ -73,6 +73,9 @@ impl<R: Runtime> Supervisor<R> {
         let exporting: BoxFuture<'static, _> = match self.host.mst(group) {
             Some(mst) => {
                 Box::pin(mst.verify().map_ok(move |()| Reply::Verified { items: mst.digest().items }))
+            }
+            None if matches!(request, Message::Verify { .. }) => {
+                Box::pin(self.host.raft(group)?.verify_snapshot().map_ok(|()| Reply::Done))
             }
             None => Box::pin(self.host.raft(group)?.export().map_ok(|info| Reply::Exported {
                 id: info.meta.id,

@@ -41,6 +41,8 @@ pub(super) enum Message {
     /// Makes the replica read all its data: into a snapshot, if it has a log. Repeated with the same `id` until it is
     /// complete.
     Export { group: GroupId, id: u64 },
+    /// Like `Export`, but a Raft replica only reads its current snapshot, and writes nothing.
+    Verify { group: GroupId, id: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,5 @@
-//! Rebuilds the replicas that [need a source](Condition::needs_source), as [`next`] decides.
+//! Rebuilds the replicas that [need a source](Condition::needs_source), as [`next`] decides, and those whose disks
+//! cannot hold a snapshot beside their data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,6 +65,9 @@ impl<R: Runtime> Supervisor<R> {
                     .count();
                 gauge!("odgm_replicas_quarantined").set(quarantined as f64);
                 gauge!("odgm_replicas_damaged").set((needy.len() - quarantined) as f64);
+                needy.extend(
+                    self.host.assigned().into_iter().filter(|assigned| self.is_cramped(assigned.group)),
+                );
                 earlier.retain(|_, attempts| now < attempts.due + FORGET_AFTER);
                 needy.sort_by_key(|assigned| earlier.get(&assigned.group).map(|attempts| attempts.due));
                 for assigned @ Assigned { group, .. } in needy {
@@ -92,6 +96,17 @@ impl<R: Runtime> Supervisor<R> {
         let (group, sources) = (assigned.group, self.sources(assigned.group).await);
         let (claim, condition) = (self.claim(group), self.condition(group));
         attempts.due = R::uptime() + FIRST_PAUSE;
+        if claim.is_some() && self.is_cramped(group) {
+            if let Repair::Discard(source) = next(assigned.kind, Condition::Lost, &sources, 0)
+                && let Err(error) = Box::pin(self.make_space(assigned, source)).await
+            {
+                tracing::warn!(%group, %error, "failed to rebuild the replica in place; retrying");
+                attempts.due = R::uptime() + LONGEST_PAUSE;
+            }
+            drop(claim);
+            self.host.resume(group);
+            return attempts;
+        }
         if claim.is_none() || !condition.needs_source() {
             return attempts;
         }
@@ -125,6 +140,38 @@ impl<R: Runtime> Supervisor<R> {
         self.rebuilding.lock().unpoisoned().remove(&group);
         let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(attempts.count)).min(LONGEST_PAUSE);
         Attempts { count: attempts.count + 1, due: R::uptime() + pause, logged: String::new() }
+    }
+
+    fn is_cramped(&self, group: GroupId) -> bool {
+        self.raft_router.room().is_cramped(group, R::uptime())
+            && matches!(self.condition(group), Condition::Sound | Condition::Incomplete)
+    }
+
+    /// Deletes a lagging replica, once the leader has read all of its own snapshot and a majority is sound without it.
+    /// It starts again as [`Condition::Restored`].
+    async fn make_space(&self, Assigned { group, kind, .. }: Assigned, leader: ReplicaRecord) -> Result<()> {
+        let verified = self.read_by(leader, Message::Verify { group, id: R::random() }).await?;
+        // That takes a while.
+        let repair = next(kind, Condition::Lost, &self.sources(group).await, 0);
+        if verified != Reply::Done || repair != Repair::Discard(leader) || !self.is_cramped(group) {
+            return Err(Error::Unavailable(
+                "the other replicas are not verified to have the data".to_owned(),
+            ));
+        }
+        tracing::warn!(%group, "the disk cannot hold a snapshot beside the lagging replica; rebuilding it in place");
+        self.close_under_leader(group).await?;
+        self.raft_router.room().forget_cramped(group);
+        self.volume.set_discarded(group);
+        self.remove(group, Disposal::Delete).await?;
+        counter!("odgm_replica_rebuilds_total").increment(1);
+        Ok(())
+    }
+
+    /// Closes a Raft replica, and fails unless the others have a leader without it.
+    async fn close_under_leader(&self, group: GroupId) -> Result<()> {
+        self.host.close(group).await;
+        let leader = self.volume.find_leader(group).await;
+        leader.map(drop).ok_or_else(|| Error::Unavailable("no majority confirms a leader".to_owned()))
     }
 
     /// Asks all nodes, because the members that a damaged replica knows may be wrong.
@@ -170,7 +217,9 @@ impl<R: Runtime> Supervisor<R> {
         Assigned { group, replica, .. }: Assigned,
         source: ReplicaRecord,
     ) -> Result<Option<Position>> {
-        let Reply::Exported { id, stored_bytes, position } = self.read_by(source, group).await? else {
+        let Reply::Exported { id, stored_bytes, position } =
+            self.read_by(source, Message::Export { group, id: R::random() }).await?
+        else {
             return Err(Error::Unavailable("the other replica sent no snapshot".to_owned()));
         };
         let snapshot = (id, stored_bytes);
@@ -179,8 +228,8 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// Waits until `source` has read all its data, which proves that it is not damaged too.
-    async fn read_by(&self, source: ReplicaRecord, group: GroupId) -> Result<Reply> {
-        let (request, mut silent) = (Message::Export { group, id: R::random() }, 0);
+    async fn read_by(&self, source: ReplicaRecord, request: Message) -> Result<Reply> {
+        let mut silent = 0;
         loop {
             match self.links().ask(PeerId(source.node.0), &request).await {
                 Ok(Reply::Exporting) => silent = 0,
@@ -199,9 +248,7 @@ impl<R: Runtime> Supervisor<R> {
     async fn give_up(&self, assigned: Assigned, heir: ReplicaRecord) -> Result<()> {
         let group = assigned.group;
         if assigned.kind == Replication::Raft {
-            self.host.close(group).await;
-            let leader = self.volume.find_leader(group).await;
-            leader.ok_or_else(|| Error::Unavailable("no majority confirms a leader".to_owned()))?;
+            self.close_under_leader(group).await?;
         } else {
             self.salvage(assigned, heir).await?;
         }
@@ -212,7 +259,7 @@ impl<R: Runtime> Supervisor<R> {
     /// Closes an `mst` or `eventual` replica, and gives `heir` every entry that can be read.
     async fn salvage(&self, assigned: Assigned, heir: ReplicaRecord) -> Result<()> {
         let Assigned { group, replica, .. } = assigned;
-        let verified = self.read_by(heir, group).await?;
+        let verified = self.read_by(heir, Message::Export { group, id: R::random() }).await?;
         self.host.close(group).await;
         let readable = self.on_files(move |files| Ok(files.salvage(assigned))).await?;
         let opened = match &readable {

@@ -127,6 +127,10 @@ pub struct CollectionRecord {
     /// Where the data comes from, the nearest first. If an older version omits them, syncs list more conflicts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Ancestor>,
+    /// The keys of the series whose retention a user has changed since the last restore. In the others, a sample with a
+    /// later deadline of its own keeps that.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
+    pub changed_retentions: std::collections::BTreeSet<String>,
 }
 
 /// A complete backup of a collection.

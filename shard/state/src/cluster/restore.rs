@@ -92,6 +92,7 @@ pub fn finish(
     collection.record.restore =
         source.map(|source| RestoreRecord { source: source.to_owned(), complete: true });
     collection.record.rewound = true;
+    collection.record.changed_retentions.clear();
     if source.is_some() && update.capture.is_some() {
         // The objects have the layout of the backup's captures, whatever the collection captured before.
         collection.record.capture.clear();

@@ -136,6 +136,7 @@ pub(super) fn create(
         standby: None,
         backup: None,
         ancestors: Vec::new(),
+        changed_retentions: Default::default(),
         storage: *storage,
         partition_by: *partition_by,
     };
@@ -226,7 +227,12 @@ pub fn update_collection(
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
     let mut record = collection.record.clone();
     if let Some(wanted) = &update.capture {
-        record.capture = claim_keys(map, name, wanted)?;
+        let before = std::mem::replace(&mut record.capture, claim_keys(map, name, wanted)?);
+        let changed = record.capture.iter().filter(|new| {
+            record.changed_retentions.contains(&new.keys)
+                || before.iter().any(|old| old.keys == new.keys && old.series != new.series)
+        });
+        record.changed_retentions = changed.map(|capture| capture.keys.clone()).collect();
     }
     let spec = update.apply(&record.spec)?;
     all_read(map, &spec)?;

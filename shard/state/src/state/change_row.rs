@@ -5,9 +5,11 @@
 //! | 2 | bincode of the change without its revision and payload, then the payload |
 //! | 4 | the same bincode, bincode of [`Before`], the record of a copied value, then the payload |
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectKey, Value};
-use odgm_storage::data::{DataView, Direction, Keyspace};
+use odgm_storage::data::{DataView, Direction, Keyspace, RowStart};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Head, Stored};
@@ -56,20 +58,24 @@ pub(super) fn relative(head: Head, change: &Change) -> Head {
     }
 }
 
-/// A decoded record.
+/// A decoded record. Its payloads are empty if they take a further read.
 #[derive(Debug)]
 pub(super) struct ChangeRow {
     pub(super) change: Change,
     /// `None` in the records of earlier formats and of divergent replicas.
     pub(super) before: Option<Before>,
     pub(super) copy: Bytes,
+    /// The position of the whole copy in the record, and the length of the payload that follows it.
+    copied: Range<usize>,
+    payload_bytes: usize,
 }
 
 /// The value that a change replaced.
 #[derive(Debug)]
 pub(super) enum Replaced {
     Nothing,
-    Value(Stored),
+    /// With the number of bytes of its payload that were not read.
+    Value(Stored, usize),
     Unknown,
 }
 
@@ -80,18 +86,43 @@ impl ChangeRow {
         Some(Head { is_lock: before.was_lock, ..relative(before.head?, &self.change) })
     }
 
-    pub(super) fn replaced(&self, view: &dyn DataView) -> Result<Replaced> {
+    /// Returns the change with its payload.
+    pub(super) fn into_change(mut self, view: &dyn DataView) -> Result<Change> {
+        if let ChangeKind::Put(value) = &mut self.change.kind
+            && value.payload.len() < self.payload_bytes
+        {
+            value.payload = CHANGES.read_from(view, self.change.revision, self.copied.end)?;
+        }
+        Ok(self.change)
+    }
+
+    /// Returns the record of the copied value with its payload.
+    pub(super) fn whole_copy(&self, view: &dyn DataView) -> Result<Bytes> {
+        if self.copy.len() == self.copied.len() {
+            return Ok(self.copy.clone());
+        }
+        let mut rest = CHANGES.read_from(view, self.change.revision, self.copied.start)?;
+        rest.truncate(self.copied.len());
+        Ok(rest)
+    }
+
+    pub(super) fn replaced(&self, view: &dyn DataView, reads_payload: bool) -> Result<Replaced> {
         let newest = match self.before.map(|before| before.value) {
             None | Some(Prior::Lost) => return Ok(Replaced::Unknown),
             Some(Prior::Absent) => return Ok(Replaced::Nothing),
-            Some(Prior::Copy(_)) => return layout::decode_stored(&self.copy).map(Replaced::Value),
+            Some(Prior::Copy(_)) => {
+                let copy = if reads_payload { self.whole_copy(view)? } else { self.copy.clone() };
+                return Ok(Replaced::Value(layout::decode_stored(&copy)?, self.copied.len() - copy.len()));
+            }
             Some(Prior::Reference(distance)) => self.change.revision.saturating_sub(distance),
         };
         for row in read(view, newest.saturating_sub(BLOCK_CHANGES), newest, Direction::Backward) {
-            if let Change { key, kind: ChangeKind::Put(value), expires_unix_ms, time, .. } = row?.change
-                && key == self.change.key
-            {
-                return Ok(Replaced::Value(Stored { value, expires_unix_ms, time }));
+            let Some(row) = Some(row?).filter(|row| row.change.key == self.change.key) else { continue };
+            let bytes = row.payload_bytes;
+            let change = if reads_payload { row.into_change(view)? } else { row.change };
+            if let Change { kind: ChangeKind::Put(value), expires_unix_ms, time, .. } = change {
+                let unread = bytes - value.payload.len();
+                return Ok(Replaced::Value(Stored { value, expires_unix_ms, time }, unread));
             }
         }
         Ok(Replaced::Unknown)
@@ -105,7 +136,7 @@ pub(super) fn read(
     to: u64,
     direction: Direction,
 ) -> impl Iterator<Item = Result<ChangeRow>> + Send + '_ {
-    CHANGES.read(view, from..=to, direction).map(|found| {
+    CHANGES.read_starts(view, from..=to, direction).map(|found| {
         let (revision, record) = found?;
         decode(revision, &record)
     })
@@ -158,7 +189,8 @@ pub(super) fn with_encoded<T>(
     }
 }
 
-pub(super) fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {
+pub(super) fn decode(revision: u64, start: &RowStart) -> Result<ChangeRow> {
+    let row = &start.bytes;
     let damaged = || Error::Internal("damaged change record".to_owned());
     let (header, before, mut payload) = match row.strip_prefix(&[WITH_BEFORE]) {
         Some(rest) => {
@@ -170,13 +202,11 @@ pub(super) fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {
             layout::decode_with_payload("change", row).map(|(header, payload)| (header, None, payload))?
         }
     };
-    let copy = match before {
-        Some(Before { value: Prior::Copy(bytes), .. }) if bytes > payload.len() as u64 => {
-            return Err(damaged());
-        }
-        Some(Before { value: Prior::Copy(bytes), .. }) => payload.split_to(bytes as usize),
-        _ => Bytes::new(),
-    };
+    let copy_bytes =
+        if let Some(Before { value: Prior::Copy(bytes), .. }) = before { bytes as usize } else { 0 };
+    let at = row.len() - payload.len();
+    let payload_bytes = (start.len - at).checked_sub(copy_bytes).ok_or_else(damaged)?;
+    let copy = payload.split_to(copy_bytes.min(payload.len()));
     let Header { key, created_revision, version, expires_unix_ms, time, put } = header;
     let kind = match put {
         Some((encoding, attachment)) => ChangeKind::Put(Value { payload, encoding, attachment }),
@@ -184,5 +214,5 @@ pub(super) fn decode(revision: u64, row: &Bytes) -> Result<ChangeRow> {
     };
     let origin = Default::default();
     let change = Change { key, revision, created_revision, version, expires_unix_ms, time, kind, origin };
-    Ok(ChangeRow { change, before, copy })
+    Ok(ChangeRow { change, before, copy, copied: at..at + copy_bytes, payload_bytes })
 }

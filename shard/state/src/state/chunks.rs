@@ -13,7 +13,7 @@ use super::view::ObjectView;
 use crate::Result;
 
 fn chunks_of(object: &ObjectId) -> Selection {
-    Selection::new([chunk_pattern(object).split('/').collect()])
+    Selection::new([chunk_pattern(object).split('/').collect()]).without_payloads()
 }
 
 impl ObjectView {
@@ -29,7 +29,7 @@ impl ObjectView {
         Ok(mirrored.zip(self.head(object)?).is_some_and(|(mirrored, head)| !mirrored.protects(&head)))
     }
 
-    /// Returns the unnamed chunks with their commit times. May read the whole file.
+    /// Returns the unnamed chunks with their commit times.
     pub fn unnamed_chunks(&self, object: &ObjectId) -> Result<BTreeMap<Sha256, u64>> {
         let mut unnamed = BTreeMap::new();
         let entries = self.head(object)?.map_or(0, |head| head.entries);
@@ -43,6 +43,17 @@ impl ObjectView {
             unnamed.extend(hash.filter(|hash| !named.contains(hash)).map(|hash| (hash, record.time)));
         }
         Ok(unnamed)
+    }
+
+    /// Returns the unnamed chunks that are older than the manifest, and so belong to no running upload.
+    pub fn replaced_chunks(&self, object: &ObjectId) -> Result<Vec<Sha256>> {
+        let own = self.describe(&ObjectKey { object: object.clone(), entry: None })?;
+        let committed = own.map_or(0, |record| record.time);
+        let mut replaced =
+            Vec::from_iter(self.unnamed_chunks(object)?.into_iter().filter(|(_, time)| *time < committed));
+        // The history then keeps the latest version the longest.
+        replaced.sort_by_key(|(_, time)| *time);
+        Ok(replaced.into_iter().map(|(hash, _)| hash).collect())
     }
 
     /// Returns a transaction that deletes those of `chunks` that are unnamed, whenever it is applied.

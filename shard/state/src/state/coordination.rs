@@ -92,7 +92,7 @@ pub(super) fn has_unclaimed(view: &dyn DataView, now_ms: u64) -> Result<bool> {
     let summary = Coordination::read(view)?;
     if summary.queue != Queue::Ready {
         return Ok(view
-            .scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward)
+            .scan_starts(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward)
             .next()
             .is_some());
     }

@@ -53,7 +53,7 @@ impl Deletion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemovalBudget {
     pub entries: u64,
-    /// Bytes of values. Each value is read for its size and deadline.
+    /// Bytes of values.
     pub(crate) bytes: u64,
 }
 

@@ -14,7 +14,7 @@ use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::{DataView, Direction, Keyspace, RESERVED_PREFIX_END};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::change_row::{self, ChangeRow};
+use super::change_row;
 use super::coordination::ALL_ROWS;
 use super::counters::{Bounds, Counters, encode_counters, read_counters};
 use super::index::read_settings;
@@ -147,7 +147,9 @@ impl Digester {
             return Ok(Cursor::End);
         }
         for row in change_row::read(self.view.as_ref(), from, self.counters.revision, Direction::Forward) {
-            let ChangeRow { change, before, copy } = row?;
+            let row = row?;
+            let (before, copy) = (row.before, row.whole_copy(self.view.as_ref())?);
+            let change = row.into_change(self.view.as_ref())?;
             let (put, payload): (_, &[u8]) = match &change.kind {
                 ChangeKind::Put(value) => (Some((&value.encoding, &value.attachment)), &value.payload),
                 ChangeKind::Delete => (None, &[]),

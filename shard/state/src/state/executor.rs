@@ -204,7 +204,7 @@ impl Executor<'_, '_> {
             (None, _) => Ok(false),
             (Some(head), None) => Ok(head.has_value),
             (Some(head), Some(_)) if head.entries == 0 => Ok(false),
-            (Some(_), Some(_)) => Ok(self.overlay.value(key)?.is_some()),
+            (Some(_), Some(_)) => Ok(self.overlay.summary(key)?.is_some()),
         }
     }
 
@@ -214,7 +214,7 @@ impl Executor<'_, '_> {
             (None, _) => 0,
             (Some(head), None) => head.expires_unix_ms,
             (Some(head), Some(_)) if head.expiring_entries == 0 => 0,
-            (Some(_), Some(_)) => self.overlay.value(key)?.map_or(0, |stored| stored.expires_unix_ms),
+            (Some(_), Some(_)) => self.overlay.summary(key)?.map_or(0, |stored| stored.expires_unix_ms),
         })
     }
 

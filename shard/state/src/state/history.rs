@@ -17,18 +17,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::Moment;
-use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use odgm_shard_protocol::model::file::chunk_hash;
+use odgm_storage::data::{DataView, Direction, Keyspace, RowStart, WriteBatch};
 
-use super::change_row::{self, BLOCK_CHANGES, CHANGES};
+use super::change_row::{self, BLOCK_CHANGES, Before, CHANGES, Prior};
 use super::counters::{Block, Bounds, Counters};
 use super::expiry::{ClockStep, STEPS_ROW, decode_steps, read_steps};
-use super::layout;
+use super::layout::{self, RowFormat, Summary};
 use super::overlay::Overlay;
 use super::references::{References, Tip};
 use super::sequence::SequenceWriter;
 use super::trail::Note;
 use crate::ntp::{ntp64_ms, unix_ms};
-use crate::state::{Change, Retain};
+use crate::state::{Change, ChangeKind, Retain};
 use crate::{Result, codec};
 
 /// Rows that a command removes, in addition to two for each row that it adds.
@@ -45,6 +46,11 @@ const BLOCKS: u64 = 16;
 /// changes that they revert. Changing it requires a new format.
 const HELD_FACTOR: u64 = 3;
 
+/// The row of `Index` that [`Upkeep::ShareChunks`](crate::state::Upkeep::ShareChunks) sets.
+pub(super) const SHARES_CHUNKS: Bytes = Bytes::from_static(b"f");
+/// The size from which the data layer stores a payload once for all its rows. Changing it requires a new format.
+const SHARED_BYTES: u64 = 16 << 10;
+
 const BLOCK_PREFIX: &[u8] = b"block/";
 
 /// Writes the history.
@@ -57,6 +63,7 @@ pub struct History {
     references: References,
     /// The recorded steps of the clock.
     steps: Vec<ClockStep>,
+    shares_chunks: bool,
 }
 
 impl History {
@@ -68,6 +75,7 @@ impl History {
             bytes: 0,
             references: References::default(),
             steps: read_steps(view)?,
+            shares_chunks: view.exists(Keyspace::Index, &SHARES_CHUNKS)?,
         };
         for row in blocks(view) {
             loaded.push(row?);
@@ -88,6 +96,7 @@ impl History {
         if let Some(row) = overlay.changed_index_row(&STEPS_ROW) {
             self.steps = decode_steps(row)?;
         }
+        self.shares_chunks |= overlay.changed_index_row(&SHARES_CHUNKS).is_some();
         let mut notes = std::mem::take(&mut overlay.trail.notes);
         match counters.retention(retain) {
             Some(retain) => {
@@ -140,12 +149,15 @@ impl History {
         let noted = notes.binary_search_by_key(&revision, |note| note.revision).ok();
         let before =
             noted.map(|at| tip.before(overlay, change, &notes[at], notes[0].revision)).transpose()?;
+        let replaced =
+            noted.and_then(|at| notes[at].value.summary()).zip(before.as_ref().map(|(it, _)| it.value));
+        let mut bytes = self.write(overlay, counters.format, change, before)? as u64;
+        if self.shares_chunks && chunk_hash(&change.key).is_some() {
+            bytes = weigh_chunk(bytes, change, replaced, bounds.dropped_until);
+        }
         let batch = overlay.derived();
-        let bytes = change_row::with_encoded(change, before, |parts| {
-            self.rows.push(batch, counters.format, revision, parts)
-        });
         block.end = revision + 1;
-        block.bytes += bytes as u64 + 8;
+        block.bytes += bytes + 8;
         block.last_time = time;
         let most = BLOCK_BYTES.min(retain.bytes / BLOCKS);
         let changes = bounds.past.map_or(BLOCK_CHANGES, |_| BLOCK_CHANGES.min(retain.count / BLOCKS));
@@ -155,6 +167,36 @@ impl History {
             bounds.open = Some(block);
         }
         Ok(())
+    }
+
+    /// Writes the record of a change, and returns its size.
+    fn write(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        format: RowFormat,
+        change: &Change,
+        mut before: Option<(Before, RowStart)>,
+    ) -> Result<usize> {
+        if let Some((before, copy)) = before.as_mut().filter(|(_, copy)| copy.unread() > 0) {
+            let (view, key) = (overlay.view(), layout::value_key(&change.key));
+            let (spliced, bytes) = change_row::with_encoded(change, Some((*before, Bytes::new())), |parts| {
+                let (header, payload) = (parts[0], parts[2]);
+                (view.splice(header, &key, payload), header.len() + copy.len + payload.len())
+            });
+            if let Some(row) = spliced? {
+                self.rows.push_spliced(overlay.derived(), change.revision, row);
+                return Ok(bytes);
+            }
+            overlay.copying.add(copy.len);
+            let stored = layout::complete(view, &change.key, copy, layout::decode_stored(&copy.bytes)?)?;
+            *copy = layout::encode_stored(&stored).into();
+        } else if let Some((_, copy)) = &before {
+            overlay.copying.add(copy.len);
+        }
+        let before = before.map(|(before, copy)| (before, copy.bytes));
+        Ok(change_row::with_encoded(change, before, |parts| {
+            self.rows.push(overlay.derived(), format, change.revision, parts)
+        }))
     }
 
     fn close(&mut self, batch: &mut WriteBatch, block: Block) {
@@ -226,6 +268,28 @@ impl History {
         bounds.dropped_until = counters.commit_time;
         self.references.release(bounds, &Retain::default());
     }
+}
+
+/// Returns what the record of a change to a chunk counts for. The history pays for the payload only from the change that
+/// removes it, because until then it shares that with the file.
+fn weigh_chunk(
+    record_bytes: u64,
+    change: &Change,
+    replaced: Option<(Summary, Prior)>,
+    dropped_until: u64,
+) -> u64 {
+    let if_shared = |bytes: u64| if bytes >= SHARED_BYTES { bytes } else { 0 };
+    let stored = if let ChangeKind::Put(value) = &change.kind { value.payload.len() as u64 } else { 0 };
+    let inherited = match replaced {
+        Some((value, Prior::Reference(_))) => value.bytes,
+        Some((value, Prior::Lost)) if value.time > dropped_until => value.bytes,
+        _ => 0,
+    };
+    record_bytes - if_shared(stored) + if_shared(inherited)
+}
+
+pub(super) fn bytes(view: &dyn DataView, counters: &Counters) -> Result<u64> {
+    blocks(view).chain(counters.history.open.map(Ok)).map(|block| Ok(block?.bytes)).sum()
 }
 
 /// The bounds of the history in a view.

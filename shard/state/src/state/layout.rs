@@ -10,6 +10,8 @@
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Index` | `63` … | locks and work queues, see `coordination` |
 //! | `Index` | `65` | the start of the current era, see `era` |
+//! | `Index` | `66` | present if the history does not count live chunks, see `history` |
+//! | `Index` | `77` … | the marks of outdated values, see `outdated` |
 //! | `Index` | `68` … | how long locks and claims have been held, see `hold` |
 //! | `Index` | `72` … | the last [handoff](super::handoff) from each old partition |
 //! | `Meta` | `counters` | version byte 2, then bincode of the [counters](super::counters) |
@@ -33,7 +35,7 @@ use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use odgm_shard_protocol::object::{EntryName, ObjectId, ObjectKey, Value};
-use odgm_storage::data::{DataView, Direction, Keyspace};
+use odgm_storage::data::{DataView, Direction, Keyspace, RowStart};
 use serde::{Deserialize, Serialize};
 
 use super::Record;
@@ -299,6 +301,42 @@ pub fn decode_stored(bytes: &Bytes) -> Result<Stored> {
     Ok(Stored { value, expires_unix_ms: header.expires_unix_ms, time: header.time })
 }
 
+/// Decodes a record that may lack its payload. The summary includes the payload.
+pub(crate) fn decode_start(start: &RowStart) -> Result<(Stored, Summary)> {
+    let stored = decode_stored(&start.bytes)?;
+    let summary = stored.summary();
+    Ok((stored, Summary { bytes: summary.bytes + start.unread() as u64, ..summary }))
+}
+
+/// Adds the payload to the result of [`decode_start`].
+pub(crate) fn complete(
+    view: &dyn DataView,
+    key: &ObjectKey,
+    start: &RowStart,
+    stored: Stored,
+) -> Result<Stored> {
+    if start.unread() == 0 {
+        return Ok(stored);
+    }
+    read_value_row(view, key)?
+        .ok_or_else(|| Error::Internal(format!("the row of {key} is missing from its view")))
+}
+
+/// Like [`read_value`], but leaves a large payload out.
+pub(crate) fn read_start(view: &dyn DataView, key: &ObjectKey) -> Result<Option<RowStart>> {
+    if key.entry.is_none() {
+        let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
+        if let Some(record) = row.value {
+            return Ok(Some(record.into()));
+        }
+    }
+    Ok(view.get_start(Keyspace::Data, &value_key(key))?)
+}
+
+pub(crate) fn read_summary(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Summary>> {
+    read_start(view, key)?.map(|start| Ok(decode_start(&start)?.1)).transpose()
+}
+
 pub(crate) fn read_head(view: &dyn DataView, object: &ObjectId) -> Result<Option<Head>> {
     Ok(read_head_row(view, object)?.map(|row| row.head))
 }
@@ -339,11 +377,12 @@ pub(crate) fn summaries(
     after: Bytes,
     before: Bytes,
 ) -> impl Iterator<Item = Result<(ObjectKey, Summary)>> + '_ {
-    let rows = view.scan(Keyspace::Data, Bound::Excluded(after), Bound::Excluded(before), Direction::Forward);
+    let rows =
+        view.scan_starts(Keyspace::Data, Bound::Excluded(after), Bound::Excluded(before), Direction::Forward);
     rows.map(|row| {
         let (key, record) = row?;
         match parse_row(&key)? {
-            Row::Key(key) => Ok((key, decode_stored(&record)?.summary())),
+            Row::Key(key) => Ok((key, decode_start(&record)?.1)),
             Row::Head(object) => {
                 Err(Error::Internal(format!("unexpected head row of {object} among value rows")))
             }

@@ -1,5 +1,7 @@
 //! The scan behind a listing: reads rows in key order and seeks past those that the selection cannot match.
 //!
+//! Large payloads are read only for the selected keys, and only if the selection has payloads.
+//!
 //! An object without a value of its own has no value row. A list of objects still includes it, unless the
 //! list includes entries of that object.
 
@@ -7,7 +9,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
-use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow};
+use odgm_storage::data::{DataView, Direction, Keyspace, RowStart, RowStarts};
 
 use super::Record;
 use super::deletion::Deletion;
@@ -19,14 +21,12 @@ use crate::{Error, Result};
 /// Maximum number of rows to read through instead of seeking. Opening a scan costs about as much.
 const JUMP_ROWS: u64 = 32;
 
-type Rows<'a> = Box<dyn Iterator<Item = odgm_storage::Result<DataRow>> + Send + 'a>;
-
 /// A lazy iterator over the selected keys of a view.
 pub(crate) struct Listing<'a> {
     view: &'a dyn DataView,
     visibility: &'a Visibility,
     selection: &'a Selection,
-    rows: Rows<'a>,
+    rows: RowStarts<'a>,
     end: Bound<Bytes>,
     /// The object that the current rows belong to.
     object: Option<(ObjectId, Head)>,
@@ -113,7 +113,7 @@ impl<'a> Listing<'a> {
             return;
         }
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
-        self.rows = self.view.scan(Keyspace::Data, from, self.end.clone(), Direction::Forward);
+        self.rows = self.view.scan_starts(Keyspace::Data, from, self.end.clone(), Direction::Forward);
     }
 
     /// Records the object whose rows follow, and seeks past them if none or few can match.
@@ -196,7 +196,7 @@ impl<'a> Listing<'a> {
     fn step(&mut self) -> Option<Result<(ObjectKey, Record)>> {
         loop {
             if let Some((key, record)) = self.own.take()
-                && let Some(found) = self.inspect_value(key, &record).transpose()
+                && let Some(found) = self.inspect_value(key, &record.into()).transpose()
             {
                 return Some(found);
             }
@@ -214,11 +214,11 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn inspect_row(&mut self, key: &Bytes, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
+    fn inspect_row(&mut self, key: &Bytes, row: &RowStart) -> Result<Option<(ObjectKey, Record)>> {
         match layout::parse_row(key)? {
             Row::Head(object) => {
                 let before = self.valueless.take();
-                let row = layout::decode_head_row(row)?;
+                let row = layout::decode_head_row(&row.bytes)?;
                 self.has_expired = self.visibility.object_has_expired(self.view, &object, &row)?;
                 self.deletion = self.visibility.deletion(self.view, &object)?;
                 self.own =
@@ -230,20 +230,23 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn inspect_value(&mut self, key: ObjectKey, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
+    fn inspect_value(&mut self, key: ObjectKey, row: &RowStart) -> Result<Option<(ObjectKey, Record)>> {
         let Some(head) = self.head_of(&key.object)? else { return Ok(None) };
         let passed = self.after.as_ref().is_some_and(|after| key <= *after);
         let is_selected = !passed && self.selection.contains(&key);
         let stored =
-            (is_selected || self.valueless.is_some()).then(|| layout::decode_stored(row)).transpose()?;
+            (is_selected || self.valueless.is_some()).then(|| layout::decode_start(row)).transpose()?;
         let found = match stored
-            .filter(|stored| !self.visibility.hides(self.deletion.as_ref(), &key, stored.summary()))
+            .filter(|(_, summary)| !self.visibility.hides(self.deletion.as_ref(), &key, *summary))
         {
-            Some(stored) if is_selected => {
+            Some((mut stored, _)) if is_selected => {
+                if self.selection.has_payloads() {
+                    stored = layout::complete(self.view, &key, row, stored)?;
+                }
                 self.valueless = None;
                 Some(head.record(stored))
             }
-            Some(stored) => {
+            Some((stored, _)) => {
                 if let Some((_, record)) = &mut self.valueless {
                     record.time = record.time.max(stored.time);
                 }

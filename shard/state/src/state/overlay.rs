@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use ahash::{HashMap, HashMapExt};
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
-use odgm_storage::data::{DataView, Keyspace, WriteBatch};
+use odgm_storage::data::{DataView, Keyspace, RowStart, WriteBatch};
 
+use super::copying::Copying;
 use super::counters::Counters;
 use super::deletion::{self, Deletion, RemovalBudget};
-use super::layout::{self, Head, RowFormat, Stored, Summary, read_head_row, read_value};
+use super::layout::{self, Head, RowFormat, Stored, Summary, read_head_row};
 use super::recent::{RecentHeads, StoredHead};
 use super::trail::Trail;
 use crate::Result;
@@ -44,8 +45,8 @@ pub struct Overlay<'a> {
     heads: HashMap<ObjectId, HeadCell>,
     /// The changed values, in row order, so that an object's entries can be found.
     values: BTreeMap<ObjectKey, Option<Stored>>,
-    /// The value most recently read from the view.
-    last_read: Option<(ObjectKey, Option<Stored>)>,
+    /// The value most recently read from the view. It lacks its payload if the start of its row does.
+    last_read: Option<(ObjectKey, Option<(RowStart, Stored)>)>,
     /// The changed deletions.
     deletions: BTreeMap<ObjectId, Option<Deletion>>,
     view_has_deletions: bool,
@@ -57,6 +58,7 @@ pub struct Overlay<'a> {
     /// Bytes of existing values that the current log entry has rewritten.
     pub(crate) rewritten_bytes: u64,
     pub(super) trail: Trail,
+    pub(super) copying: Copying,
     /// The changed rows of locks and work queues.
     index_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Rows derived from the other rows, in the order in which they were changed.
@@ -95,6 +97,7 @@ impl<'a> Overlay<'a> {
             leaves_entries: false,
             rewritten_bytes: 0,
             trail: Trail::default(),
+            copying: Copying::default(),
             index_rows: BTreeMap::new(),
             derived: WriteBatch::default(),
             undo: None,
@@ -160,18 +163,44 @@ impl<'a> Overlay<'a> {
         {
             return Ok(Some(summary));
         }
-        Ok(self.value(key)?.map(Stored::summary))
+        let deletion = if key.entry.is_some() { self.deletion(&key.object)? } else { None };
+        Ok(self
+            .row_summary(key)?
+            .filter(|value| deletion.is_none_or(|deletion| !deletion.has_detached(value.time))))
+    }
+
+    /// Returns the summary of [`Overlay::row`], and reads no large payload.
+    pub(super) fn row_summary(&mut self, key: &ObjectKey) -> Result<Option<Summary>> {
+        if let Some(changed) = self.values.get(key) {
+            return Ok(changed.as_ref().map(Stored::summary));
+        }
+        self.read_start(key)?;
+        let Some((_, Some((start, stored)))) = &self.last_read else { return Ok(None) };
+        Ok(Some(Summary { bytes: (stored.value.size() + start.unread()) as u64, ..stored.summary() }))
+    }
+
+    fn read_start(&mut self, key: &ObjectKey) -> Result<()> {
+        if self.last_read.as_ref().is_none_or(|(read, _)| read != key) {
+            let start = layout::read_start(self.view, key)?;
+            let stored = start.as_ref().map(|start| layout::decode_stored(&start.bytes)).transpose()?;
+            self.last_read = Some((key.clone(), start.zip(stored)));
+        }
+        Ok(())
     }
 
     /// Returns the contents of a key's row, even if it belongs to a deleted entry.
     pub(crate) fn row(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
-        if let Some(changed) = self.values.get(key) {
-            return Ok(changed.as_ref());
+        if self.values.contains_key(key) {
+            return Ok(self.changed_value(key));
         }
-        if self.last_read.as_ref().is_none_or(|(read, _)| read != key) {
-            self.last_read = Some((key.clone(), read_value(self.view, key)?));
+        self.read_start(key)?;
+        let Some((_, Some((start, stored)))) = &mut self.last_read else { return Ok(None) };
+        self.copying.add(start.len);
+        if start.unread() > 0 {
+            *stored = layout::complete(self.view, key, start, stored.clone())?;
+            start.len = start.bytes.len();
         }
-        Ok(self.last_read.as_ref().and_then(|(_, record)| record.as_ref()))
+        Ok(Some(stored))
     }
 
     /// Returns the value of a key if it was set in this overlay.
@@ -300,7 +329,10 @@ impl<'a> Overlay<'a> {
         let (value, dirty) = match self.values.remove(&own) {
             Some(value) => (value, true),
             // The value may move between the head row and its own row.
-            None if may_share || has_shared => (read_value(self.view, &own)?, false),
+            None if may_share || has_shared => {
+                let small = layout::read_start(self.view, &own)?.filter(|start| start.unread() == 0);
+                (small.map(|start| layout::decode_stored(&start.bytes)).transpose()?, false)
+            }
             None => (None, false),
         };
         let shared = value.as_ref().filter(|value| may_share && value.fits_head_row());

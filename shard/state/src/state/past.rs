@@ -11,7 +11,6 @@ use super::change_row::{self, ChangeRow, Replaced};
 use super::counters::read_counters;
 use super::expiry::{ClockStep, Horizon};
 use super::past_rows::PastRows;
-use super::usage::key_bytes;
 use super::view::ObjectView;
 use crate::Result;
 use crate::ntp::unix_ms;
@@ -119,10 +118,10 @@ impl ObjectView {
             if !selection.contains(&row.change.key) {
                 return Ok(Some(row.change));
             }
-            let (kind, expires_unix_ms, time) = match row.replaced(view)? {
+            let (kind, expires_unix_ms, time) = match row.replaced(view, selection.has_payloads())? {
                 Replaced::Unknown => return Ok(None),
                 Replaced::Nothing => (ChangeKind::Delete, 0, row.change.time),
-                Replaced::Value(stored) => {
+                Replaced::Value(stored, _) => {
                     (ChangeKind::Put(stored.value), stored.expires_unix_ms, stored.time)
                 }
             };
@@ -136,9 +135,10 @@ impl ObjectView {
     pub fn delete_size(&self, selection: &Selection) -> Result<DeleteSize> {
         let retain = self.settings()?.history.unwrap_or_default();
         let mut size = DeleteSize::default();
-        for (keys, row) in (1_u64..).zip(self.list(selection, None)) {
+        let names = selection.clone().without_payloads();
+        for (keys, row) in (1_u64..).zip(self.list(&names, None)) {
             let (key, record) = row?;
-            size.bytes += RECORD_BYTES + key_bytes(&key, record.value.size() as u64);
+            size.bytes += RECORD_BYTES + self.key_bytes(&key, &record)?;
             let limits = [("bytes", size.bytes, retain.bytes), ("count", keys, retain.count)];
             if let Some((name, ..)) = limits.into_iter().find(|(_, used, limit)| *used > limit - limit / 8) {
                 size.obstacle = Some(format!("it is too large for events.retain.{name}"));

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
-use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow};
+use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow, RowStart, RowStarts};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::change_row::{self, Replaced};
@@ -134,21 +134,29 @@ impl PastRows {
         if next <= last { Err(lacks(next)) } else { Ok(window) }
     }
 
-    fn row(&self, key: &[u8], earlier: Earlier) -> Result<Option<Bytes>> {
+    fn row(&self, key: &[u8], earlier: Earlier, reads_payload: bool) -> Result<Option<RowStart>> {
         let view = self.present.healthy()?;
         match earlier {
-            Earlier::Head { head, .. } => Ok(head.map(|head| layout::encode_head_row(&head, None))),
-            Earlier::Value { revision, .. } => match change_row::read_one(view, revision)?.replaced(view)? {
-                Replaced::Nothing => Ok(None),
-                Replaced::Value(stored) => Ok(Some(layout::encode_stored(&stored))),
-                Replaced::Unknown => Err(lacks(revision)),
-            },
+            Earlier::Head { head, .. } => Ok(head.map(|head| layout::encode_head_row(&head, None).into())),
+            Earlier::Value { revision, .. } => {
+                match change_row::read_one(view, revision)?.replaced(view, reads_payload)? {
+                    Replaced::Nothing => Ok(None),
+                    Replaced::Value(stored, unread) => {
+                        let bytes = layout::encode_stored(&stored);
+                        Ok(Some(RowStart { len: bytes.len() + unread, bytes }))
+                    }
+                    Replaced::Unknown => Err(lacks(revision)),
+                }
+            }
             Earlier::OwnValue => {
                 let object = object_of(key)?;
-                match layout::read_value(view, &own_key(&object))? {
-                    Some(stored) => Ok(Some(layout::encode_stored(&stored))),
-                    None => Ok(view.get(Keyspace::Index, &parked_key(&object))?),
-                }
+                Ok(match layout::read_start(view, &own_key(&object))? {
+                    Some(start) if reads_payload && start.unread() > 0 => {
+                        view.get(Keyspace::Data, key)?.map(RowStart::from)
+                    }
+                    Some(start) => Some(start),
+                    None => view.get_start(Keyspace::Index, &parked_key(&object))?,
+                })
             }
         }
     }
@@ -158,7 +166,8 @@ impl PastRows {
         if keyspace == Keyspace::Data {
             let changed =
                 self.changed(&Bytes::copy_from_slice(key), &layout::object_end(&object_of(key)?))?;
-            return changed.map_or_else(unchanged, |earlier| self.row(key, earlier));
+            return changed
+                .map_or_else(unchanged, |earlier| Ok(self.row(key, earlier, true)?.map(|row| row.bytes)));
         }
         let Some(object) = deletion::object_of(key) else { return Ok(None) };
         match self.changed(&layout::head_key(&object), &layout::object_end(&object))? {
@@ -174,15 +183,15 @@ impl PastRows {
         &self,
         mut range: Range<Bytes>,
         direction: Direction,
-    ) -> Result<impl Iterator<Item = Result<DataRow>> + Send + '_> {
+    ) -> Result<impl Iterator<Item = Result<(Bytes, RowStart)>> + Send + '_> {
         let (from, to) = (Bound::Included(range.start.clone()), Bound::Excluded(range.end.clone()));
-        let mut rows = self.present.healthy()?.scan(Keyspace::Data, from, to, direction);
+        let mut rows = self.present.healthy()?.scan_starts(Keyspace::Data, from, to, direction);
         let mut current = rows.next().transpose()?;
         let mut changed = self.next_changed(&mut range, direction)?;
         let is_first = move |key: &Bytes, other: &Bytes| {
             if direction == Direction::Forward { key <= other } else { key >= other }
         };
-        let mut step = move || -> Result<Option<DataRow>> {
+        let mut step = move || -> Result<Option<(Bytes, RowStart)>> {
             while let Some((key, earlier)) =
                 changed.take_if(|(key, _)| current.as_ref().is_none_or(|(other, _)| is_first(key, other)))
             {
@@ -190,7 +199,7 @@ impl PastRows {
                     current = rows.next().transpose()?;
                 }
                 changed = self.next_changed(&mut range, direction)?;
-                if let Some(row) = self.row(&key, earlier)? {
+                if let Some(row) = self.row(&key, earlier, false)? {
                     return Ok(Some((key, row)));
                 }
             }
@@ -244,6 +253,21 @@ impl DataView for PastRows {
         to: Bound<Bytes>,
         direction: Direction,
     ) -> Box<dyn Iterator<Item = odgm_storage::Result<DataRow>> + Send + 'a> {
+        Box::new(self.scan_starts(keyspace, from, to, direction).filter_map(move |row| match row {
+            Ok((key, start)) if start.unread() > 0 => {
+                Some(self.get(keyspace, &key).transpose()?.map(|row| (key, row)))
+            }
+            row => Some(row.map(|(key, start)| (key, start.bytes))),
+        }))
+    }
+
+    fn scan_starts<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<Bytes>,
+        to: Bound<Bytes>,
+        direction: Direction,
+    ) -> RowStarts<'a> {
         let from = match from {
             Bound::Included(key) => key,
             Bound::Excluded(key) => successor(&key),

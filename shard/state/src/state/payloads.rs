@@ -16,9 +16,11 @@ pub fn payloads(keyspace: Keyspace, row: &Bytes) -> Vec<Range<usize>> {
     let (replaced, own) = match keyspace {
         Keyspace::Data => (0, of_value(row)),
         Keyspace::History => {
-            change_row::decode(0, row).map_or((0, 0), |ChangeRow { change, copy, .. }| match change.kind {
-                ChangeKind::Put(value) => (of_value(&copy), value.payload.len()),
-                ChangeKind::Delete => (of_value(&copy), 0),
+            change_row::decode(0, &row.clone().into()).map_or((0, 0), |ChangeRow { change, copy, .. }| {
+                match change.kind {
+                    ChangeKind::Put(value) => (of_value(&copy), value.payload.len()),
+                    ChangeKind::Delete => (of_value(&copy), 0),
+                }
             })
         }
         Keyspace::Index | Keyspace::Meta => (0, 0),

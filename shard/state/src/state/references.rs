@@ -1,12 +1,13 @@
 //! Keeps a replaced value as long as the change that replaced it.
 //!
 //! If the value was written recently, the change only refers to the record of that write, whose row then outlasts its
-//! own retention. Any other value is copied. "Recently" is a quarter of each limit of the retention, so the rows
+//! own retention. Any other value is copied, which shares a large payload if the data layer can. "Recently" is a quarter of each limit of the retention, so the rows
 //! exceed those limits by a quarter at most.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use odgm_storage::data::RowStart;
 
 use super::change_row::{Before, Prior, relative};
 use super::counters::{Block, Bounds, Reach};
@@ -30,14 +31,14 @@ pub(super) struct Tip<'a> {
 }
 
 impl Tip<'_> {
-    /// Returns what the record of a change says about the state before it, and the copy that it needs.
+    /// Returns what the record of a change says about the state before it, and the start of the copy that it needs.
     pub(super) fn before(
         &mut self,
         overlay: &mut Overlay<'_>,
         change: &Change,
         note: &Note,
         first_of_command: u64,
-    ) -> Result<(Before, Bytes)> {
+    ) -> Result<(Before, RowStart)> {
         let (value, copy) = self.keep(overlay, change, note)?;
         if value == Prior::Lost {
             self.bounds.forget_past_until(change.time);
@@ -52,10 +53,10 @@ impl Tip<'_> {
         Ok((before, copy))
     }
 
-    fn keep(&mut self, overlay: &mut Overlay<'_>, change: &Change, note: &Note) -> Result<(Prior, Bytes)> {
-        let lost = Ok((Prior::Lost, Bytes::new()));
+    fn keep(&mut self, overlay: &mut Overlay<'_>, change: &Change, note: &Note) -> Result<(Prior, RowStart)> {
+        let lost = Ok((Prior::Lost, Bytes::new().into()));
         let summary = match &note.value {
-            Noted::Absent => return Ok((Prior::Absent, Bytes::new())),
+            Noted::Absent => return Ok((Prior::Absent, Bytes::new().into())),
             Noted::Lost => return lost,
             Noted::InView(summary) => *summary,
             Noted::Value(stored) => stored.summary(),
@@ -63,7 +64,7 @@ impl Tip<'_> {
         if let Some(block) = self.refer(change, summary.time) {
             // For an object without entries, this is the very revision of the value.
             let newest = note.head.map_or(u64::MAX, |head| head.revision).min(block.end - 1);
-            return Ok((Prior::Reference(change.revision - newest), Bytes::new()));
+            return Ok((Prior::Reference(change.revision - newest), Bytes::new().into()));
         }
         let is_allowed = self.bounds.past.is_some_and(|past| past.rule.copies);
         if !is_allowed || overlay.trail.copied_bytes + summary.bytes > COPIED_BYTES.min(self.retain.bytes) {
@@ -71,10 +72,10 @@ impl Tip<'_> {
         }
         overlay.trail.copied_bytes += summary.bytes;
         let copy = match &note.value {
-            Noted::Value(stored) => Some(layout::encode_stored(stored)),
-            _ => layout::read_value(overlay.view(), &change.key)?.as_ref().map(layout::encode_stored),
+            Noted::Value(stored) => Some(layout::encode_stored(stored).into()),
+            _ => layout::read_start(overlay.view(), &change.key)?,
         };
-        copy.map_or(lost, |copy| Ok((Prior::Copy(copy.len() as u64), copy)))
+        copy.map_or(lost, |copy| Ok((Prior::Copy(copy.len as u64), copy)))
     }
 
     /// Returns the block with the change of this commit time if it is within reach, and records the reference.

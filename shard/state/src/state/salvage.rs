@@ -18,9 +18,9 @@ use super::requests::Requests;
 use super::{Usage, expiry, usage};
 use crate::Result;
 
-/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, and the items of a divergent
+/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values, and the items of a divergent
 /// replica.
-const KEPT: &[u8] = b"rm";
+const KEPT: &[u8] = b"rmw";
 /// The same for the remembered outcomes.
 const OUTCOMES: &[u8] = b"pq";
 
@@ -40,7 +40,7 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
     let lacks_counters = lacks_counters(view, holes)?;
     let keeps_outcomes = !lacks_counters && Requests::load(view, &counters).is_ok();
     for keyspace in [Keyspace::Index, Keyspace::History, Keyspace::Meta] {
-        for row in view.scan(keyspace, Unbounded, Unbounded, Direction::Forward) {
+        for row in view.scan_starts(keyspace, Unbounded, Unbounded, Direction::Forward) {
             let (key, _) = row?;
             let is_kept = match keyspace {
                 Keyspace::Index if key == expiry::STEPS_ROW => true,

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::ops::{Bound, Range, RangeInclusive};
 
 use bytes::{Buf, BufMut, Bytes};
-use odgm_storage::data::{DataView, Direction, Keyspace, Row, WriteBatch};
+use odgm_storage::data::{DataView, Direction, Keyspace, RowStart, WriteBatch};
 
 use super::layout::{COMBINED, RowFormat};
 use crate::{Error, Result};
@@ -35,8 +35,29 @@ impl Sequence {
         numbers: RangeInclusive<u64>,
         direction: Direction,
     ) -> impl Iterator<Item = Result<(u64, Bytes)>> + Send + '_ {
+        self.read_starts(view, numbers, direction).map(move |found| {
+            let (number, start) = found?;
+            Ok((number, if start.unread() == 0 { start.bytes } else { self.read_from(view, number, 0)? }))
+        })
+    }
+
+    /// Reads a record that has its own row, from an offset on.
+    pub(super) fn read_from(self, view: &dyn DataView, number: u64, offset: usize) -> Result<Bytes> {
+        let rest = view.get_from(self.keyspace, &self.key(number), offset)?;
+        rest.ok_or_else(|| {
+            Error::Internal(format!("record {number} of {:?} is missing from its view", self.keyspace))
+        })
+    }
+
+    /// Like [`Sequence::read`], but reads no large payload.
+    pub(super) fn read_starts(
+        self,
+        view: &dyn DataView,
+        numbers: RangeInclusive<u64>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Result<(u64, RowStart)>> + Send + '_ {
         let scan = move |from: u64, to: Bound<Bytes>, direction| {
-            view.scan(self.keyspace, Bound::Included(self.key(from)), to, direction)
+            view.scan_starts(self.keyspace, Bound::Included(self.key(from)), to, direction)
         };
         let (first, last) = (*numbers.start(), *numbers.end());
         // The row that holds the last record may be keyed by a higher number.
@@ -66,7 +87,7 @@ impl Sequence {
         [self.prefix, &number.to_be_bytes()].concat().into()
     }
 
-    fn records(self, (key, row): Row) -> Result<impl Iterator<Item = (u64, Bytes)>> {
+    fn records(self, (key, row): (Bytes, RowStart)) -> Result<impl Iterator<Item = (u64, RowStart)>> {
         let numbered = || {
             let last = u64::from_be_bytes(key.strip_prefix(self.prefix)?.try_into().ok()?);
             let records = split(row)?;
@@ -136,6 +157,13 @@ impl SequenceWriter {
         bytes
     }
 
+    /// Appends a stand-in for a record that is too large to share a row.
+    pub(super) fn push_spliced(&mut self, batch: &mut WriteBatch, number: u64, row: Bytes) {
+        self.end_row(batch);
+        self.last = number;
+        batch.put(self.sequence.keyspace, self.sequence.key(number), row);
+    }
+
     /// Writes the open row.
     pub(super) fn end_row(&mut self, batch: &mut WriteBatch) {
         let open = std::mem::take(&mut self.open);
@@ -171,15 +199,16 @@ impl SequenceWriter {
     }
 }
 
-fn split(mut row: Bytes) -> Option<Vec<Bytes>> {
-    if row.first() != Some(&COMBINED) {
-        return Some(vec![row]);
+fn split(start: RowStart) -> Option<Vec<RowStart>> {
+    if start.bytes.first() != Some(&COMBINED) {
+        return Some(vec![start]);
     }
+    let mut row = start.bytes;
     row.advance(1);
     let mut records = Vec::new();
     while !row.is_empty() {
         let length = usize::from(row.try_get_u16_le().ok()?);
-        records.push((length <= row.len()).then(|| row.split_to(length))?);
+        records.push((length <= row.len()).then(|| row.split_to(length).into())?);
     }
     Some(records)
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use odgm_shard_protocol::model::series::{MAX_AHEAD_MS, Thinning, name, time_of};
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Evaluator, Filter, Number, Record, Selection};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
-use odgm_storage::data::{Direction, Keyspace, Row as DataRow};
+use odgm_storage::data::{Direction, Keyspace, RowStart};
 use serde::Serialize;
 
 use super::layout::{self, Row};
@@ -68,7 +68,8 @@ impl ObjectView {
         let mut from = Bytes::copy_from_slice(first.as_bytes());
         let mut next = move || -> Result<Option<ObjectId>> {
             let start = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from.clone()) };
-            let mut rows = self.healthy()?.scan(Keyspace::Data, start, Bound::Unbounded, Direction::Forward);
+            let mut rows =
+                self.healthy()?.scan_starts(Keyspace::Data, start, Bound::Unbounded, Direction::Forward);
             let Some((key, _)) = rows.next().transpose()? else { return Ok(None) };
             let (Row::Head(object) | Row::Key(ObjectKey { object, .. })) = layout::parse_row(&key)?;
             from = layout::object_end(&object);
@@ -137,21 +138,24 @@ impl<'a> SampleReader<'a> {
             return Ok(nothing);
         }
         let (head, deletion) = (own.head, visibility.deletion(data, &object)?);
-        let sample = move |row: odgm_storage::Result<DataRow>| -> Result<Option<Sample>> {
+        let sample = move |row: odgm_storage::Result<(Bytes, RowStart)>| -> Result<Option<Sample>> {
             check()?;
             let (key, row) = row?;
             let Row::Key(key) = layout::parse_row(&key)? else { return Ok(None) };
-            let stored = layout::decode_stored(&row)?;
+            let (mut stored, summary) = layout::decode_start(&row)?;
             let is_wanted = after != Some(&key)
                 && selection.contains(&key)
-                && !visibility.hides(deletion.as_ref(), &key, stored.summary());
+                && !visibility.hides(deletion.as_ref(), &key, summary);
+            if is_wanted && selection.has_payloads() {
+                stored = layout::complete(data, &key, &row, stored)?;
+            }
             Ok(time_of(&key).filter(|_| is_wanted).map(|time| Sample {
                 time,
                 key,
                 record: head.record(stored),
             }))
         };
-        let rows = data.scan(Keyspace::Data, Bound::Included(from), Bound::Excluded(to), direction);
+        let rows = data.scan_starts(Keyspace::Data, Bound::Included(from), Bound::Excluded(to), direction);
         Ok(Box::new(rows.filter_map(move |row| sample(row).transpose())))
     }
 

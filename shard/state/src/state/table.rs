@@ -224,6 +224,7 @@ impl ObjectTable {
         let (membership, applied) =
             run(&mut overlay, &mut counters, &mut settings, &mut requests, &mut history, inputs, stop)?;
         let steps = overlay.changed_index_row(&STEPS_ROW).map(decode_steps).transpose()?;
+        let _copying = std::mem::take(&mut overlay.copying);
         let (mut batch, recent) = overlay.into_batch()?;
         requests.end_call();
         store_counters(&mut batch, &self.counters, &counters);

@@ -38,6 +38,16 @@ pub(super) enum Noted {
     Lost,
 }
 
+impl Noted {
+    pub(super) fn summary(&self) -> Option<Summary> {
+        match self {
+            Noted::Absent | Noted::Lost => None,
+            Noted::InView(summary) => Some(*summary),
+            Noted::Value(stored) => Some(stored.summary()),
+        }
+    }
+}
+
 /// Returns the row of `Index` that has the own value of a deleted object until its delete event.
 pub(super) fn parked_key(object: &ObjectId) -> Bytes {
     [b"cd", object.as_str().as_bytes()].concat().into()

@@ -10,7 +10,9 @@ use odgm_storage::data::{ApplicationDataStorage, DataView, Direction};
 use super::counters::{Counters, read_counters, read_without_past};
 use super::history::{self, HistoryBounds};
 use super::index::{self, Found, IndexQuery, Progress, read_settings};
-use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
+use super::layout::{
+    self, HeadRow, RowFormat, Stored, read_head, read_head_row, read_summary, read_value_beside,
+};
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
 use super::{change_row, coordination, expiry, plan, requests, usage};
@@ -161,9 +163,30 @@ impl ObjectView {
     /// # Errors
     /// Fails if the data layer fails or holds a record that this build cannot read.
     pub fn get(&self, key: &ObjectKey) -> Result<Option<Record>> {
+        self.read(key, |view, row| read_value_beside(view, row, key))
+    }
+
+    /// Like [`ObjectView::get`], but the payload is empty if it would take a further read.
+    pub fn describe(&self, key: &ObjectKey) -> Result<Option<Record>> {
+        self.read(key, |view, _| {
+            layout::read_start(view, key)?.map(|start| layout::decode_stored(&start.bytes)).transpose()
+        })
+    }
+
+    /// Returns what a key adds to the usage. Its record may lack the payload.
+    pub fn key_bytes(&self, key: &ObjectKey, record: &Record) -> Result<u64> {
+        let unread = if record.value.payload.is_empty() { read_summary(self.healthy()?, key)? } else { None };
+        Ok(usage::key_bytes(key, unread.map_or(record.value.size() as u64, |summary| summary.bytes)))
+    }
+
+    fn read(
+        &self,
+        key: &ObjectKey,
+        value: impl FnOnce(&dyn DataView, &HeadRow) -> Result<Option<Stored>>,
+    ) -> Result<Option<Record>> {
         let view = self.healthy()?;
         let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
-        let Some(stored) = read_value_beside(view, &row, key)? else { return Ok(None) };
+        let Some(stored) = value(view, &row)? else { return Ok(None) };
         let is_hidden = match key.entry {
             None => self.visibility.has_expired(key, stored.summary()),
             Some(_) => {
@@ -205,8 +228,7 @@ impl ObjectView {
         if key.entry.is_none() || row.head.expiring_entries == 0 {
             return Ok(None);
         }
-        let stored =
-            read_value_row(view, key)?.filter(|stored| self.visibility.has_expired(key, stored.summary()));
+        let stored = read_summary(view, key)?.filter(|stored| self.visibility.has_expired(key, *stored));
         Ok(stored.map(|stored| Due { key: key.clone(), expires_unix_ms: stored.expires_unix_ms }))
     }
 
@@ -342,7 +364,27 @@ impl ObjectView {
         to: u64,
         direction: Direction,
     ) -> impl Iterator<Item = Result<Change>> + Send + '_ {
-        change_row::read(self.view.as_ref(), from, to, direction).map(|row| Ok(row?.change))
+        self.changes_reading(from, to, direction, |_| true)
+    }
+
+    /// Like [`ObjectView::changes`], but a large payload is empty unless `reads` selects its key.
+    pub fn changes_reading<'a>(
+        &'a self,
+        from: u64,
+        to: u64,
+        direction: Direction,
+        reads: impl Fn(&ObjectKey) -> bool + Send + 'a,
+    ) -> impl Iterator<Item = Result<Change>> + Send + 'a {
+        let view = self.view.as_ref();
+        let rows = change_row::read(view, from, to, direction);
+        rows.map(move |row| {
+            row.and_then(|row| if reads(&row.change.key) { row.into_change(view) } else { Ok(row.change) })
+        })
+    }
+
+    /// Returns the size of the history, as its retention counts it.
+    pub fn history_bytes(&self) -> Result<u64> {
+        history::bytes(self.healthy()?, &read_counters(self.healthy()?)?)
     }
 
     /// Iterates lazily over the selected keys after `after`, in key order: objects by id, each with its own
@@ -407,7 +449,8 @@ impl ObjectView {
     /// # Errors
     /// See [`ObjectView::get`].
     pub fn count(&self, selection: &Selection, after: Option<&ObjectKey>) -> Result<u64> {
-        self.list(selection, after).try_fold(0, |count, row| row.map(|_| count + 1))
+        let names = selection.clone().without_payloads();
+        self.list(&names, after).try_fold(0, |count, row| row.map(|_| count + 1))
     }
 }
 

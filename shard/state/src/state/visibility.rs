@@ -58,8 +58,7 @@ impl Visibility {
             return Ok(false);
         }
         let key = ObjectKey { object: object.clone(), entry: None };
-        let own = layout::read_value_beside(view, row, &key)?;
-        Ok(own.is_some_and(|own| self.has_expired(&key, own.summary())))
+        Ok(layout::read_summary(view, &key)?.is_some_and(|own| self.has_expired(&key, own)))
     }
 
     /// Determines whether an object has a visible value or entry. Entries are read only if all of them may be

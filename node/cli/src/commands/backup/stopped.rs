@@ -66,7 +66,7 @@ fn copy_node(
     let (mut sections, bar) = (Vec::new(), progress::bar("backing up", Some(keys), Unit::Items));
     for collection in collections {
         let name = &collection.spec.name;
-        let series = Retention::new(&collection.capture, None);
+        let series = Retention::of(collection);
         for partition in 0..collection.spec.partitions {
             let mut section = writer.section(name, partition);
             let holding = node.read(collection, partition as usize, |view| {
@@ -75,7 +75,10 @@ fn copy_node(
                     anyhow::ensure!(!stop.is_cancelled(), "interrupted");
                     let (key, record) = row.with_context(|| format!("failed to read {name}/{partition}"))?;
                     if record.value.encoding != Value::NONE_ENCODING {
-                        let retained = series.as_ref().and_then(|series| series.expires_unix_ms(&key));
+                        let retained = series
+                            .as_ref()
+                            .filter(|series| !series.keeps_deadline(&key, record.expires_unix_ms))
+                            .and_then(|series| series.expires_unix_ms(&key));
                         let expiry_ms = retained.unwrap_or_else(|| match record.expires_unix_ms {
                             0 => 0,
                             stored if Mark::decode(&key, stored).is_some() => 0,

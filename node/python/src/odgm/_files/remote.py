@@ -1,5 +1,6 @@
 """The requests for one stored file. Their timeout adapts to the link, and they wait out outages."""
 
+import contextlib
 import hashlib
 import json
 import os
@@ -29,6 +30,7 @@ from .manifest import FILE_ENCODING, Manifest
 _T = TypeVar("_T")
 _CHUNK_PREFIX = "odgm.chunk."
 _PAGE = 128
+_UPLOAD_REVISION = 2**53 - 1
 _MIN_TIMEOUT = 10.0
 _MAX_OUTAGE = 120.0
 
@@ -84,6 +86,11 @@ class Remote:
             remedy = f"delete {self._collection}/{item.key}, and put the file again"
             raise self.damaged(f"a chunk has the wrong hash; {remedy}")
         return item.value
+
+    async def announce(self, size: int) -> None:
+        """Fails if the disk or the quota has no space for chunks of this size."""
+        with contextlib.suppress(Conflict):
+            await self._put(self._object, str(size).encode(), "odgm/upload", if_revision=_UPLOAD_REVISION)
 
     async def put_chunk(self, chunk: str, content: bytes) -> None:
         await self._put(self._key(chunk), content, "odgm/chunk")

@@ -77,6 +77,8 @@ async def _store(remote: Remote, source: BinaryIO, manifest: Manifest, reporter:
         rounds += len(stored) <= most_chunks
         most_chunks = max(most_chunks, len(stored))
         if missing := {chunk: offsets for chunk, offsets in manifest.offsets().items() if chunk not in stored}:
+            if len(missing) > 1:
+                await remote.announce(sum(manifest.size_at(offsets[0]) for offsets in missing.values()))
             for wanted, offsets in reporter.each(manifest, missing):
                 chunk, content = await read_chunk(source, offsets[0], manifest.size_at(offsets[0]))
                 if chunk != wanted:

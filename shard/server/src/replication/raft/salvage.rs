@@ -36,7 +36,7 @@ pub(crate) fn copy(
 ) -> Result<(Staged, Vec<Hole>)> {
     let from_rows = || {
         let staged = Staged::create(parent, replica)?;
-        replica.copy_rows(&**staged.data()).map(|holes| (staged, holes))
+        staged.link_rows(replica).map(|holes| (staged, holes))
     };
     let (mut staged, mut holes) = from_rows()?;
     if !holes.is_empty() || ObjectTable::open(staged.data().clone())?.applied() < replica.purged() {

@@ -217,6 +217,7 @@ impl<R: Runtime> RequestHandler<R> {
         let values = values
             .map(|row| row.map(|(key, record)| (key, Some(record.value), record.time)))
             .filter(|row| !matches!((row, retained_since), (Ok((.., time)), Some(since)) if *time >= since));
+        let has_marks = view.has_outdated().map_err(refusal::of)?;
         for row in values.chain(changes) {
             let (stored, value, time) = check().and(row).map_err(refusal::of)?;
             let is_wanted = wanted.window.is_none_or(|window| window.contains(time))
@@ -224,6 +225,13 @@ impl<R: Runtime> RequestHandler<R> {
                 && selection.contains(&stored);
             let key = is_wanted.then(|| capture.original_key(&stored)).flatten();
             let Some(key) = key.filter(|key| wanted.includes(key)) else { continue };
+            // An outdated value is still true of its own time.
+            if window.is_none()
+                && (wanted.inbox.withdrawn.contains(&stored)
+                    || has_marks && view.is_outdated(&stored, time).map_err(refusal::of)?)
+            {
+                continue;
+            }
             let is_served = wanted
                 .answering(&key, &stored)
                 .is_some_and(|it| !value.as_ref().is_some_and(|value| it.has(value)));
@@ -279,6 +287,7 @@ impl<R: Runtime> RequestHandler<R> {
 
 /// Returns the commit time of the first retained change from `revision` on.
 fn time_of(view: &ObjectView, revision: u64, history: &HistoryBounds) -> crate::Result<Option<u64>> {
-    let first = view.changes(revision, history.last, Direction::Forward).next().transpose()?;
+    let first =
+        view.changes_reading(revision, history.last, Direction::Forward, |_| false).next().transpose()?;
     Ok(first.map(|change| change.time))
 }

@@ -1,7 +1,7 @@
 //! The keys whose stored value is no longer current, because a newer sample could not be stored.
 //!
-//! An ordinary capture deletes such a value, which that sample would have replaced. A series keeps its samples, and
-//! names the outdated one in a further entry.
+//! Such a value is marked, never deleted. An ordinary capture has a hidden mark, and a series names the outdated sample in
+//! a further entry. If the mark cannot be stored, only the serving replica knows of it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -95,12 +95,19 @@ pub(super) fn is_marked(view: &ObjectView, key: &ObjectKey, now: u64) -> Result<
 
 /// Returns the time of the newest sample of a series. `now` is NTP64.
 fn newest_time(view: &ObjectView, key: &ObjectKey, now: u64) -> Result<Option<u64>> {
-    let selection = entries_of(&key.object);
+    let selection = entries_of(&key.object).without_payloads();
     let reader = SampleReader::new(view, &selection);
     Ok(reader.read(reader.newest(1, now)?)?.next().transpose()?.map(|sample| sample.time))
 }
 
-/// Returns the write that withdraws the current value of a key, or `None` if it has none. In a series, that value must
+/// How a value is marked as outdated.
+pub(super) enum Marker {
+    /// By its commit time.
+    Hidden(u64),
+    Entry(Step),
+}
+
+/// Returns the mark that withdraws the current value of a key, or `None` if it has none. In a series, that value must
 /// precede the time of the `dropped` sample. Blocks on disk I/O.
 pub(super) fn withdrawal(
     view: &ObjectView,
@@ -108,13 +115,13 @@ pub(super) fn withdrawal(
     key: &ObjectKey,
     dropped: Option<u64>,
     now: u64,
-) -> Result<Option<Step>> {
+) -> Result<Option<Marker>> {
     let Some(retention) = capture.series else {
-        return Ok(view.get(key)?.map(|_| Step::Delete { key: key.clone() }));
+        return Ok(view.describe(key)?.map(|record| Marker::Hidden(record.time)));
     };
     let outdated = newest_time(view, key, now)?.filter(|time| dropped.is_none_or(|dropped| *time < dropped));
     let Some(time) = outdated else { return Ok(None) };
     let value = Value { payload: series::name(time).as_str().to_owned().into(), ..Value::default() };
     let put = Step::Put { key: series::withdrawal_key(&key.object), value, ttl_ms: Some(millis(retention)) };
-    Ok((!is_marked(view, key, now)?).then_some(put))
+    Ok((!is_marked(view, key, now)?).then_some(Marker::Entry(put)))
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -13,12 +14,13 @@ use odgm_shard_protocol::protocol::{Code, Refusal};
 use super::backlog::{Number, Taken};
 use super::inbox::CaptureInbox;
 use super::sample::DropReason;
-use super::withdrawn::withdrawal;
+use super::withdrawn::{Marker, withdrawal};
 use crate::cluster::capture::Capture;
+use crate::cluster::program::OUTDATED_VALUES;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
 use crate::shard::quota::Quota;
-use crate::state::{Command, Condition, Operation, Outcome, Step};
+use crate::state::{Command, Condition, Operation, Outcome, Step, Upkeep};
 
 /// Maximum number of samples in one command.
 const GROUP_SAMPLES: usize = 256;
@@ -136,19 +138,37 @@ impl<R: Runtime> RequestHandler<R> {
             };
             newest.into_iter().map(plan).collect::<Vec<_>>()
         });
-        let (mut steps, mut keys) = (Vec::new(), Vec::new());
+        let (mut steps, mut hidden, mut keys) = (Vec::new(), Vec::new(), Vec::new());
         for (number, reason, step, key) in planned.await {
             match step {
                 Ok(None) => written.drop(number, reason),
-                Ok(Some(step)) if reason != DropReason::Throttled => {
-                    steps.push(Taken { number, step, is_expanded: false, dropped: None });
+                Ok(Some(marker)) if reason != DropReason::Throttled => {
+                    match marker {
+                        Marker::Hidden(time) => hidden.push((key.clone(), time)),
+                        Marker::Entry(step) => {
+                            steps.push(Taken { number, step, is_expanded: false, dropped: None })
+                        }
+                    }
                     keys.push((number, reason, key));
                 }
                 _ => written.failed.push(number),
             }
         }
-        // If the marker of a series is rejected too, only this replica knows that the sample is outdated.
-        let failed = self.write_captured(steps, inbox.marks_samples(), give_up).await.failed;
+        // A collection has only one kind of marks. If they are rejected too, only this replica knows of them.
+        let failed = if hidden.is_empty() {
+            self.write_captured(steps, inbox.marks_samples(), give_up).await.failed
+        } else {
+            let groups = hidden
+                .chunks(GROUP_SAMPLES)
+                .filter(|_| self.formats.load(Ordering::Relaxed) >= OUTDATED_VALUES);
+            let mark = |values: &[_]| Command {
+                rid: None,
+                operation: Operation::Upkeep(Upkeep::MarkOutdated(values.to_vec())),
+            };
+            let writes: FuturesOrdered<_> = groups.map(|values| self.state.write(mark(values))).collect();
+            writes.take_until(give_up).count().await;
+            Vec::new()
+        };
         for (number, reason, key) in keys {
             if failed.contains(&number) {
                 written.failed.push(number);

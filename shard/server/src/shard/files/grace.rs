@@ -4,11 +4,14 @@
 //! a transfer that may need them. Transfers of later versions do not count, so a busy file is cleaned up too.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use odgm_shard_protocol::model::file::Sha256;
 
 /// Number of rounds in the grace period.
 pub(in crate::shard) const ROUNDS: u32 = 20;
+/// While space is short, a download holds its version for this long after each read.
+const DOWNLOAD_PAUSE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Grace {
@@ -19,6 +22,8 @@ pub(in crate::shard) struct Grace {
     /// Whether a version was committed since, which has ended the upload that they may have belonged to.
     is_superseded: bool,
     rounds_left: u32,
+    /// The uptime at which a chunk was last read.
+    pub(super) read_at: Option<Duration>,
 }
 
 /// Whether there may be unnamed chunks that are not marked.
@@ -92,7 +97,19 @@ impl Grace {
             self.expect(Unmarked::Recent);
         }
         let (marked, rounds_left) = if overdue.is_empty() { (unnamed, ROUNDS) } else { (overdue, 1) };
-        *self = Grace { unmarked: self.unmarked, marked, revision, is_superseded: false, rounds_left };
+        *self = Grace {
+            unmarked: self.unmarked,
+            marked,
+            revision,
+            is_superseded: false,
+            rounds_left,
+            read_at: self.read_at,
+        };
+    }
+
+    /// Returns whether there may be replaced chunks, and no download that needs them.
+    pub(in crate::shard) fn may_hurry(&self, uptime: Duration) -> bool {
+        !self.is_idle() && self.read_at.is_none_or(|read| uptime >= read + DOWNLOAD_PAUSE)
     }
 
     pub(in crate::shard) fn is_idle(&self) -> bool {

@@ -9,7 +9,6 @@ use super::{Retention, SampleClock, is_unset};
 use crate::Result;
 use crate::ntp::{ntp64_ms, unix_ms};
 use crate::state::series::{Sample, SampleReader, entries_of};
-use crate::state::usage::key_bytes;
 use crate::state::{Due, ObjectView, Upkeep};
 
 /// Maximum number of rows that one page reads, and of samples in one command.
@@ -18,6 +17,8 @@ pub(in crate::shard) const PAGE_SAMPLES: usize = 500;
 const MAX_OLDEST: usize = 1 << 16;
 /// A full partition frees one part in this number of its share, so that it need not search for each new sample.
 const FREED_PART: u64 = 32;
+/// Samples that keep their deadlines are skipped in steps of the retention divided by this number.
+const SKIPPED_PART: u64 = 64;
 /// A sample with less time left expires by its own deadline instead of being rewritten.
 const MIN_EXTENSION_MS: u64 = 1000;
 /// Bytes of values that one command rewrites.
@@ -60,7 +61,7 @@ impl Sweep {
                 break;
             }
             let Some(period_ms) = rule.period_ms(&own) else { continue };
-            let selection = entries_of(&own.object);
+            let selection = entries_of(&own.object).without_payloads();
             let reader = SampleReader::new(view, &selection);
             let start = if own.object.as_str() == first { from } else { 0 };
             let mut samples = reader.read(start..u64::MAX)?;
@@ -70,6 +71,15 @@ impl Sweep {
                     return Ok(expired);
                 }
                 let deadline = clock.taken_ms(&sample).saturating_add(period_ms);
+                // Its deadline removes it.
+                if deadline <= clock.now_ms()
+                    && rule.keeps_deadline(&sample.key, sample.record.expires_unix_ms)
+                {
+                    samples = reader.read(
+                        sample.time.saturating_add(ntp64_ms(period_ms / SKIPPED_PART).max(1))..u64::MAX,
+                    )?;
+                    continue;
+                }
                 self.next_unix_ms = self.next_unix_ms.min(deadline);
                 if deadline <= clock.now_ms() {
                     expired.push(sample.key);
@@ -101,13 +111,13 @@ pub(in crate::shard) fn oldest(view: &ObjectView, rule: &Retention, share: u64) 
         if rule.period_ms(&own).is_none() {
             continue;
         }
-        let selection = entries_of(&own.object);
+        let selection = entries_of(&own.object).without_payloads();
         for sample in SampleReader::new(view, &selection).read(0..stop)? {
             let Sample { time, key, record } = sample?;
             if time >= stop {
                 break;
             }
-            let bytes = key_bytes(&key, record.value.size() as u64);
+            let bytes = view.key_bytes(&key, &record)?;
             chosen.push((time, own.object.clone(), bytes));
             freed += bytes;
             while let Some(&(newest, _, bytes)) = chosen.peek()

@@ -1,10 +1,12 @@
 //! The serving replica removes the chunks of abandoned uploads and of replaced versions, as [`Grace`] decides.
-//! This runs beside the other upkeep, because it may read a large file.
+//! This runs beside the other upkeep, because a large file takes many commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::file::Sha256;
 use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::parameters::millis;
 use tokio::sync::watch;
@@ -20,7 +22,7 @@ use crate::state::Mode;
 
 /// Number of objects in a page of the search. A partition without a sign of files reads only the first page, once.
 const PAGE_OBJECTS: usize = 256;
-/// Number of chunks that one command deletes. Applying it reads them, while other writes wait.
+/// Number of chunks that one command deletes. Applying it may copy them, while other writes wait.
 const REMOVED_CHUNKS: usize = 16;
 
 #[derive(Clone)]
@@ -35,9 +37,17 @@ impl ChunkRemoval {
     pub(super) async fn run<R: Runtime>(self) {
         loop {
             let round = self.limits.borrow().file_grace / ROUNDS;
-            R::sleep(round).await;
+            let is_hurried = R::timeout(round, self.files.hurried.notified()).await.is_ok();
             if let Err(error) = self.search::<R>().await {
                 tracing::debug!(%error, "failed to search for files; retrying");
+            }
+            if is_hurried {
+                if let Err(error) = self.remove_replaced::<R>().await {
+                    tracing::debug!(%error, "failed to remove replaced chunks; retrying");
+                }
+                self.files.lock().hurried_at = Some(R::uptime());
+                // Requests during the round have asked for this one.
+                self.files.hurried.notified().now_or_never();
             }
             for object in self.advance() {
                 if let Err(error) = self.clean::<R>(&object).await {
@@ -100,11 +110,31 @@ impl ChunkRemoval {
         Ok(())
     }
 
+    /// The manifest of a copy may be days behind its chunks, and the mirror passes on the deletes of its source.
+    async fn is_copy<R: Runtime>(&self, object: ObjectId) -> Result<bool> {
+        let is_mirrored = self.replica.read::<R, _>(move |view| view.belongs_to_mirror(&object)).await?;
+        Ok(is_mirrored && self.limits.borrow().role != CollectionRole::Promoted)
+    }
+
+    async fn remove_replaced<R: Runtime>(&self) -> Result<()> {
+        let objects = Vec::from_iter(self.files.lock().known.keys().cloned());
+        for object in objects {
+            let may_hurry = || self.may_remove() && self.with(&object, |grace| grace.may_hurry(R::uptime()));
+            if !may_hurry() || self.is_copy::<R>(object.clone()).await? {
+                continue;
+            }
+            let id = object.clone();
+            let mut replaced = self.replica.read::<R, _>(move |view| view.replaced_chunks(&id)).await?;
+            while !replaced.is_empty() && may_hurry() {
+                let some = replaced.drain(..REMOVED_CHUNKS.min(replaced.len())).collect();
+                self.remove::<R>(object.clone(), some).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn clean<R: Runtime>(&self, object: &ObjectId) -> Result<()> {
-        let id = object.clone();
-        let is_copy = self.replica.read::<R, _>(move |view| view.belongs_to_mirror(&id)).await?;
-        // The manifest of a copy may be days behind its chunks, and the mirror passes on the deletes of its source.
-        if is_copy && self.limits.borrow().role != CollectionRole::Promoted {
+        if self.is_copy::<R>(object.clone()).await? {
             return Ok(());
         }
         loop {
@@ -112,12 +142,17 @@ impl ChunkRemoval {
             if due.is_empty() || !self.may_remove() {
                 return self.mark::<R>(object).await;
             }
-            let id = object.clone();
-            let removal = self.replica.read::<R, _>(move |view| view.chunk_removal(&id, &due)).await?;
-            if let Some(removal) = removal {
-                self.replica.write::<R>(removal).await?;
-            }
+            self.remove::<R>(object.clone(), due).await?;
         }
+    }
+
+    async fn remove<R: Runtime>(&self, object: ObjectId, chunks: BTreeSet<Sha256>) -> Result<()> {
+        if let Some(removal) =
+            self.replica.read::<R, _>(move |view| view.chunk_removal(&object, &chunks)).await?
+        {
+            self.replica.write::<R>(removal).await?;
+        }
+        Ok(())
     }
 
     async fn mark<R: Runtime>(&self, object: &ObjectId) -> Result<()> {

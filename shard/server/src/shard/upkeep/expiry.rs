@@ -124,7 +124,7 @@ impl Expiry {
                     if clock > 0 {
                         let mut of_clock = Vec::with_capacity(due.len());
                         for due in due {
-                            let written = view.get(&due.key)?.map_or(0, |record| record.time);
+                            let written = view.describe(&due.key)?.map_or(0, |record| record.time);
                             if time.clock_of(written, due.expires_unix_ms) >= clock {
                                 of_clock.push(due);
                             }

@@ -8,7 +8,7 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use super::Executor;
 use crate::Result;
 use crate::state::deletion::{Deletion, RemovalBudget};
-use crate::state::layout::{Head, Stored, Summary};
+use crate::state::layout::{Head, Summary};
 use crate::state::{ChangeKind, Done, expiry, usage};
 
 impl Executor<'_, '_> {
@@ -83,7 +83,7 @@ impl Executor<'_, '_> {
     pub(super) fn remove_if_deleted(&mut self, key: &ObjectKey) -> Result<()> {
         if key.entry.is_some()
             && let Some(mut deletion) = self.overlay.deletion(&key.object)?
-            && let Some(summary) = self.overlay.row(key)?.map(Stored::summary)
+            && let Some(summary) = self.overlay.row_summary(key)?
             && deletion.has_detached(summary.time)
         {
             self.note_replaced(key, Some(summary))?;

@@ -10,7 +10,7 @@ use crate::state::expiry::{ClockStep, STEPS_ROW};
 use crate::state::layout::{self, RowFormat};
 use crate::state::numbers::Numbers;
 use crate::state::trail::Noted;
-use crate::state::{Done, Due, Mode, Upkeep};
+use crate::state::{Done, Due, Mode, Upkeep, history, outdated};
 
 impl Executor<'_, '_> {
     pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Tried<Done> {
@@ -44,6 +44,12 @@ impl Executor<'_, '_> {
                 if let Some(past) = &mut self.counters.history.past {
                     past.held = past.held.max(Some(revision));
                 }
+            }
+            Upkeep::ShareChunks => {
+                self.overlay.set_index_row(history::SHARES_CHUNKS, Some(Default::default()))
+            }
+            Upkeep::MarkOutdated(values) => {
+                values.iter().try_for_each(|(key, time)| outdated::mark(self.overlay, key, *time))?;
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {

@@ -92,7 +92,7 @@ impl Overlay<'_> {
         let mut from = after.map_or(Bound::Unbounded, |after| Bound::Included(layout::object_end(after)));
         'seek: loop {
             let mut passed = 0;
-            for row in self.view.scan(Keyspace::Data, from, Bound::Unbounded, Direction::Forward) {
+            for row in self.view.scan_starts(Keyspace::Data, from, Bound::Unbounded, Direction::Forward) {
                 match layout::parse_row(&row?.0)? {
                     Row::Head(object) => {
                         passed = 0;

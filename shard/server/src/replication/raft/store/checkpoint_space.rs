@@ -1,14 +1,59 @@
 //! The disk space held by a replica's checkpoint. Its hard links retain tables that compaction has replaced.
 
+use std::time::Duration;
+
 use odgm_transport::timer::BoxFuture;
+use openraft_rt::Instant;
 
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
+/// How often and how many times a renewal is checked for its end.
+const RENEWAL_POLL: (Duration, usize) = (Duration::from_millis(10), 500);
+
 impl<R: Runtime> RaftShard<R> {
-    /// Takes snapshots sooner while the data is small, and again after merges. This suits data that is never
-    /// overwritten, of which the log and an old checkpoint would each be another copy.
+    /// Removes the older snapshots that nobody reads, regardless of the retention policy. Also replaces the current one if
+    /// that frees `checkpoint_bytes`, or if the log has `log_bytes`.
+    ///
+    /// # Errors
+    /// Same as [`RaftShard::snapshot`].
+    pub async fn free_space(&self, checkpoint_bytes: u64, log_bytes: u64) -> Result<()> {
+        let sweep = || {
+            let (snapshots, now) = (self.state.snapshots.clone(), self.started.elapsed());
+            R::blocking(move || snapshots.sweep_soon(now).map(|()| snapshots.replaced_bytes()))
+        };
+        let (replaced, before) = (sweep().await?, self.state.snapshots.current());
+        // Its follower needs the log from there on, and keeps the files anyway.
+        if before.as_ref().is_some_and(|it| self.state.snapshots.is_being_sent(it.id)) {
+            return Ok(());
+        }
+        if self.log.statistics().payload_bytes >= log_bytes {
+            self.snapshot().await?;
+        }
+        if replaced >= checkpoint_bytes && self.state.snapshots.current() == before {
+            self.raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
+            for _ in 0..RENEWAL_POLL.1 {
+                if self.state.snapshots.current() != before {
+                    break;
+                }
+                R::sleep(RENEWAL_POLL.0).await;
+            }
+        }
+        if self.state.snapshots.current() != before {
+            sweep().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads all of the current snapshot, and fails if any of it is damaged.
+    pub(crate) fn verify_snapshot(&self) -> BoxFuture<'static, Result<()>> {
+        let snapshots = self.state.snapshots.clone();
+        Box::pin(async move { Ok(R::blocking(move || snapshots.verify()).await?) })
+    }
+
+    /// Takes snapshots sooner while the data is small. This suits data that is never overwritten, of which the log
+    /// would be another copy.
     pub fn keep_log_short(&self) {
         self.state.snapshots.data_bytes().into_iter().for_each(|bytes| self.state.growth.fit_to(bytes));
     }

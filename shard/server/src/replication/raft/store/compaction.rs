@@ -104,8 +104,9 @@ async fn remove_old<R: Runtime>(state: &Arc<ReplicaState>, started: R::Instant) 
         if state.growth.is_fitted() {
             state.snapshots.data_bytes().into_iter().for_each(|bytes| state.growth.fit_to(bytes));
         }
+        state.snapshots.expire_transfers(R::uptime());
         state.snapshots.sweep(now, unix)?;
-        Ok(state.growth.is_fitted() && state.snapshots.is_outdated()?)
+        Ok(state.snapshots.is_outdated()?)
     })
     .await
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odgm_storage::snapshot::checkpoint_stream::CheckpointReceiver;
 use odgm_storage::snapshot::{RaftSnapshotStorage, SnapshotReceiver};
 use odgm_transport::link::{Class, PeerId};
 use odgm_transport::stream::{Pull, PullOptions, RangeRequest};
@@ -38,6 +39,32 @@ impl From<odgm_storage::Error> for Failure {
     }
 }
 
+/// Where a download goes.
+pub(super) trait Sink: Send + 'static {
+    fn received(&self) -> u64;
+    fn append(&mut self, bytes: &[u8]) -> odgm_storage::Result<()>;
+}
+
+impl Sink for Box<dyn SnapshotReceiver> {
+    fn received(&self) -> u64 {
+        self.offset()
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> odgm_storage::Result<()> {
+        self.write(bytes)
+    }
+}
+
+impl Sink for CheckpointReceiver {
+    fn received(&self) -> u64 {
+        self.offset()
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> odgm_storage::Result<()> {
+        self.write(bytes)
+    }
+}
+
 /// A download from one replica.
 pub(crate) struct Download<'a, R: Runtime> {
     pub(crate) router: &'a RaftRouter<R>,
@@ -64,31 +91,38 @@ impl<R: Runtime> Download<'_, R> {
         // Each byte of a snapshot is written twice: to the snapshot file and to the import.
         let present = receiver.as_ref().map_or(total, |receiver| receiver.offset());
         let reservation = self.router.room().reserve(total - present / 2).ok_or(Failure::NoSpace)?;
-        let Some(mut receiver) = receiver else { return Ok(reservation) };
-        let mut failures = 0;
-        while receiver.offset() < total {
-            let before = receiver.offset();
-            let (back, result) = self.pull_from(receiver, id, total).await;
-            receiver = back;
-            let Err(reason) = result else { continue };
-            failures = if receiver.offset() > before { 1 } else { failures + 1 };
-            if failures >= ATTEMPTS {
-                return Err(reason);
-            }
-            R::sleep(PAUSE).await;
-        }
+        let Some(receiver) = receiver else { return Ok(reservation) };
+        let (receiver, pulled) = self.pull(receiver, id, total).await;
+        pulled?;
         R::blocking(move || receiver.finish()).await?;
         Ok(reservation)
     }
 
-    /// Pulls with several ranges in flight until the end of the file or the first failure.
-    async fn pull_from(
+    /// Pulls the missing part of a stream, and retries while that makes progress.
+    pub(super) async fn pull<S: Sink>(
         &self,
-        mut receiver: Box<dyn SnapshotReceiver>,
+        mut receiver: S,
         id: Uuid,
         total: u64,
-    ) -> (Box<dyn SnapshotReceiver>, Result<(), Failure>) {
-        let mut ranges = self.ranges(id, receiver.offset(), total);
+    ) -> (S, Result<(), Failure>) {
+        let mut failures = 0;
+        while receiver.received() < total {
+            let before = receiver.received();
+            let (back, result) = self.pull_from(receiver, id, total).await;
+            receiver = back;
+            let Err(reason) = result else { continue };
+            failures = if receiver.received() > before { 1 } else { failures + 1 };
+            if failures >= ATTEMPTS {
+                return (receiver, Err(reason));
+            }
+            R::sleep(PAUSE).await;
+        }
+        (receiver, Ok(()))
+    }
+
+    /// Pulls with several ranges in flight until the end of the file or the first failure.
+    async fn pull_from<S: Sink>(&self, mut receiver: S, id: Uuid, total: u64) -> (S, Result<(), Failure>) {
+        let mut ranges = self.ranges(id, receiver.received(), total);
         loop {
             let bytes = match ranges.next().await {
                 Ok(None) => return (receiver, Ok(())),
@@ -96,7 +130,7 @@ impl<R: Runtime> Download<'_, R> {
                 Err(error) => return (receiver, Err(Failure::Other(error.to_string()))),
             };
             let (back, written) = R::blocking(move || {
-                let written = receiver.write(&bytes);
+                let written = receiver.append(&bytes);
                 (receiver, written)
             })
             .await;
@@ -104,7 +138,7 @@ impl<R: Runtime> Download<'_, R> {
             if let Err(error) = written {
                 return (receiver, Err(error.into()));
             }
-            (self.progress)(receiver.offset());
+            (self.progress)(receiver.received());
         }
     }
 

@@ -1,4 +1,4 @@
-//! Snapshot installation on a follower. The follower pulls the stored form in ranges, verifies it, imports it
+//! Snapshot installation on a follower. The follower pulls the checkpoint or the portable file in ranges, verifies it, stages it
 //! alongside the live data, and then lets openraft switch over.
 //!
 //! Only one transfer runs at a time. Received data is kept across errors and restarts of the transfer. A
@@ -65,11 +65,23 @@ impl<R: Runtime> Puller<R> {
 
     /// Replies to an offer with the current progress, and starts the transfer if the snapshot is new. The new
     /// transfer is deferred while another one is in progress.
-    pub(crate) fn offer(&self, raft: &Raft<R>, install: Install, from: PeerId, sender: u64) -> InstallState {
+    pub(crate) fn offer(
+        &self,
+        raft: &Raft<R>,
+        install: Install,
+        from: PeerId,
+        header: Header,
+    ) -> InstallState {
         let own = raft.metrics().borrow_watched().vote;
         // A former leader must not make this replica pull gigabytes.
         if matches!(RaftVote::partial_cmp(&install.vote, &own), Some(std::cmp::Ordering::Less)) {
             return InstallState::Done(own);
+        }
+        let kind = if header.kind == Kind::Install { Kind::Pull } else { Kind::PullCheckpoint };
+        if kind == Kind::PullCheckpoint
+            && (install.stored_bytes == 0 || !self.snapshots.freezes_concurrently())
+        {
+            return InstallState::WantsFile;
         }
         let mut transfer = self.transfer.lock().unpoisoned();
         if let Some(running) = transfer.as_ref() {
@@ -77,12 +89,12 @@ impl<R: Runtime> Puller<R> {
             match state {
                 InstallState::Working(_) if running.id != install.id => return InstallState::Working(0),
                 InstallState::Working(_) => return state,
-                InstallState::Done(_) | InstallState::Failed(_) if running.id == install.id => {
+                _ if running.id == install.id => {
                     // The outcome is reported once. The next offer starts again.
                     *transfer = None;
                     return state;
                 }
-                InstallState::Done(_) | InstallState::Failed(_) => {}
+                _ => {}
             }
         }
         let state = Arc::new(Mutex::new(InstallState::Working(0)));
@@ -90,7 +102,7 @@ impl<R: Runtime> Puller<R> {
             router: self.router.clone(),
             snapshots: self.snapshots.clone(),
             raft: raft.clone(),
-            header: Header { kind: Kind::Pull, group: self.group, target: sender, sender: self.replica },
+            header: Header { kind, group: self.group, target: header.sender, sender: self.replica },
             from,
             state: state.clone(),
         };
@@ -127,10 +139,13 @@ struct Job<R: Runtime> {
 impl<R: Runtime> Job<R> {
     async fn run(self, install: Install) {
         let (id, begun) = (install.id, R::Instant::now());
+        let copies = if self.header.kind == Kind::Pull { 2 } else { 1 };
+        let needed = install.stored_bytes.saturating_mul(copies);
         let outcome = match self.take_over(install).await {
-            Ok(vote) => InstallState::Done(vote),
+            Ok(state) => state,
             Err(Failure::NoSpace) => {
-                self.router.room().falls_behind(self.header.group);
+                let own = self.snapshots.data_bytes().unwrap_or(0);
+                self.router.room().lacks_space_for_snapshot(self.header.group, needed, own, R::uptime());
                 R::sleep(DISK_FULL_BACKOFF.max(begun.elapsed())).await;
                 InstallState::Failed("node has insufficient disk space for the snapshot".to_owned())
             }
@@ -142,29 +157,62 @@ impl<R: Runtime> Job<R> {
         *self.state.lock().unpoisoned() = outcome;
     }
 
-    async fn take_over(&self, install: Install) -> Result<Vote, Failure> {
+    async fn take_over(&self, install: Install) -> Result<InstallState, Failure> {
         let progress = |offset| *self.state.lock().unpoisoned() = InstallState::Working(offset);
         let download =
             Download { router: &self.router, header: self.header, from: self.from, progress: &progress };
-        let _reservation =
-            download.run(self.snapshots.store().clone(), install.id, install.stored_bytes).await?;
-        let handle = self.stage(&install).await?;
-        self.router.room().catches_up(self.header.group);
-        let snapshot = Snapshot { meta: install.meta, snapshot: handle };
-        let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
-        confirm(vote, installed.map_err(|fatal| Failure::Other(fatal.to_string()))?.vote)
-    }
-
-    async fn stage(&self, install: &Install) -> Result<SnapshotHandle, Failure> {
+        let Install { id, vote, stored_bytes, .. } = install;
         let meta = StoredMeta {
-            id: install.id,
+            id,
             position: install.meta.last_log_id.as_ref().map(position),
             membership: encode_membership(&install.meta.last_membership),
         };
-        let handle = SnapshotHandle::new(self.snapshots.clone(), meta);
-        let staged = handle.clone();
-        R::blocking(move || staged.stage()).await?;
-        Ok(handle)
+        let handle = SnapshotHandle::new(self.snapshots.clone(), meta.clone());
+        if self.header.kind == Kind::Pull {
+            let _reservation = download.run(self.snapshots.store().clone(), id, stored_bytes).await?;
+            let staged = handle.clone();
+            R::blocking(move || staged.stage()).await?;
+        } else if !self.snapshots.has_checkpoint(id) && !self.receive(&download, meta, stored_bytes).await? {
+            // The leader finds its damage when it writes the file.
+            return Ok(InstallState::WantsFile);
+        }
+        self.router.room().catches_up(self.header.group);
+        let installed =
+            self.raft.install_full_snapshot(vote, Snapshot { meta: install.meta, snapshot: handle }).await;
+        let own = installed.map_err(|fatal| Failure::Other(fatal.to_string()))?.vote;
+        if self.header.kind == Kind::PullCheckpoint {
+            let snapshots = self.snapshots.clone();
+            R::blocking(move || snapshots.discard_unused(id)).await?;
+        }
+        confirm(vote, own).map(InstallState::Done)
+    }
+
+    /// Downloads the files of a checkpoint, and returns whether they are intact.
+    async fn receive(
+        &self,
+        download: &Download<'_, R>,
+        meta: StoredMeta,
+        total: u64,
+    ) -> Result<bool, Failure> {
+        let (snapshots, id) = (self.snapshots.clone(), meta.id);
+        let receiver = R::blocking(move || snapshots.receiver(id)).await;
+        // The budget counts bytes that are written twice.
+        let reservation = self.router.room().reserve(total.saturating_sub(receiver.offset()) / 2);
+        let (receiver, pulled) = match reservation {
+            Some(_) => download.pull(receiver, id, total).await,
+            None => (receiver, Err(Failure::NoSpace)),
+        };
+        let snapshots = self.snapshots.clone();
+        R::blocking(move || match pulled.map(|()| snapshots.complete(&receiver, &meta)) {
+            Ok(Err(odgm_storage::Error::Corrupt { .. })) => Ok(false),
+            Ok(completed) => Ok(completed.map(|()| true)?),
+            Err(Failure::NoSpace) => Err(Failure::NoSpace),
+            Err(failure) => {
+                snapshots.interrupt(receiver, R::uptime());
+                Err(failure)
+            }
+        })
+        .await
     }
 }
 

@@ -1,5 +1,5 @@
-//! The snapshots of a replica. A snapshot is taken without copying, and written as a portable file when a
-//! follower needs it.
+//! The snapshots of a replica. A snapshot is taken without copying, and written as a portable file only
+//! when a follower asks for that.
 //!
 //! The current snapshot is either an on-disk checkpoint with a manifest next to it, or a complete file in the
 //! snapshot store. After a restart the newest one is used. A superseded checkpoint is removed after a few
@@ -10,6 +10,7 @@
 mod data;
 mod freeze;
 mod handle;
+mod transfer;
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use uuid::Uuid;
 pub use data::{ReplicaData, describe};
 pub(crate) use freeze::Frozen;
 pub(crate) use handle::SnapshotHandle;
+pub use transfer::MIN_STREAMED_BYTES;
 
 /// Time without reads after which a superseded snapshot is removed.
 const LINGER: Duration = Duration::from_secs(60);
@@ -83,6 +85,7 @@ pub(crate) struct SnapshotSet {
     state: Mutex<State>,
     /// Held while a portable file is written, so that only one is written at a time.
     writing: Mutex<()>,
+    transfers: Mutex<transfer::Transfers>,
 }
 
 impl SnapshotSet {
@@ -120,6 +123,7 @@ impl SnapshotSet {
             restorable: DurablePosition::default(),
             state: Mutex::default(),
             writing: Mutex::default(),
+            transfers: Mutex::default(),
         };
         let current = found.pop();
         set.restorable.set(current.as_ref().and_then(|held| held.meta.position));
@@ -179,40 +183,36 @@ impl SnapshotSet {
     /// Removes superseded snapshots that are no longer being read: their checkpoints, and the files that the
     /// retention policy does not keep.
     pub(crate) fn sweep(&self, now: Duration, now_unix_ms: u64) -> Result<()> {
-        self.remove_superseded_checkpoints(now)?;
-        self.forget_superseded(LINGER, now)?;
+        self.remove_superseded_checkpoints(SHORT_LINGER, now)?;
+        self.forget_superseded(LINGER, now);
         self.delete_files(self.retain.surplus(&self.store.list()?, now_unix_ms))
     }
 
     /// Like [`SnapshotSet::sweep`], but for a full disk: ignores the retention policy. A file newer than the
     /// current snapshot is kept because it is being installed.
     pub(crate) fn sweep_soon(&self, now: Duration) -> Result<()> {
-        self.forget_superseded(SHORT_LINGER, now)?;
+        self.remove_superseded_checkpoints(Duration::ZERO, now)?;
+        self.forget_superseded(SHORT_LINGER, now);
         let Some(current) = self.current() else { return Ok(()) };
         let older = self.store.list()?.into_iter().filter(|info| info.meta.position <= current.position);
         self.delete_files(older.map(|info| info.meta.id))
     }
 
-    /// Followers read the portable file, so a checkpoint is needed only until that file is written.
-    fn remove_superseded_checkpoints(&self, now: Duration) -> Result<()> {
+    fn remove_superseded_checkpoints(&self, linger: Duration, now: Duration) -> Result<()> {
         let Ok(_no_writer) = self.writing.try_lock() else { return Ok(()) };
         let mut unused = Vec::new();
         for (held, read) in &mut self.state.lock().unpoisoned().superseded {
-            unused.extend(held.checkpoint.take_if(|_| now.saturating_sub(*read) >= SHORT_LINGER));
+            unused.extend(
+                held.checkpoint
+                    .take_if(|_| now.saturating_sub(*read) >= linger && !self.is_being_sent(held.meta.id)),
+            );
         }
         unused.iter().try_for_each(|path| checkpoints::remove(path))
     }
 
-    fn forget_superseded(&self, linger: Duration, now: Duration) -> Result<()> {
-        let mut expired = Vec::new();
-        self.state.lock().unpoisoned().superseded.retain(|(held, read)| {
-            let keep = now.saturating_sub(*read) < linger;
-            if !keep {
-                expired.push(held.clone());
-            }
-            keep
-        });
-        expired.iter().filter_map(|held| held.checkpoint.as_deref()).try_for_each(checkpoints::remove)
+    fn forget_superseded(&self, linger: Duration, now: Duration) {
+        let superseded = &mut self.state.lock().unpoisoned().superseded;
+        superseded.retain(|(held, read)| now.saturating_sub(*read) < linger || held.checkpoint.is_some());
     }
 
     fn delete_files(&self, ids: impl IntoIterator<Item = Uuid>) -> Result<()> {

@@ -170,7 +170,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
         let _no_checkpoint = self.state.checkpointing.lock().await;
         let (state, expected, now) = (self.state.clone(), meta.last_log_id, self.started.elapsed());
         let installed = R::blocking(move || {
-            handle.install(&state.snapshots.data()).map_err(io_error)?;
+            handle.install(&state.snapshots).map_err(io_error)?;
             if planted(Bug::ForgetRequestIds) {
                 forget_requests(&*state.snapshots.data()).map_err(io_error)?;
             }

@@ -211,23 +211,27 @@ impl<R: Runtime> RpcHandler<R> {
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
-            Kind::Install => match message::decode_install(body) {
+            Kind::Install | Kind::InstallCheckpoint => match message::decode_install(body) {
                 Ok(install) => {
                     let last = install.meta.last_log_id.as_ref();
                     if let Err(reason) = self.forks.admit_snapshot(&install.vote, last).await {
                         return reply.refuse(reason);
                     }
-                    let state = self.puller.offer(&self.raft, install, from, header.sender);
+                    let state = self.puller.offer(&self.raft, install, from, header);
                     Ok(message::encode_install_state(&state))
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Wake | Kind::NodeHeartbeat => Err("not a request for a replica".to_owned()),
-            Kind::Pull => match message::decode_pull(body) {
+            Kind::Pull | Kind::PullCheckpoint => match message::decode_pull(body) {
                 Ok(pull) => {
                     let (set, now) = (self.snapshots.clone(), self.started.elapsed());
                     let len = pull.len.min(MAX_PULL) as usize;
-                    let read = R::blocking(move || set.read_stored(pull.id, pull.offset, len, now)).await;
+                    let read = R::blocking(move || match header.kind {
+                        Kind::Pull => set.read_stored(pull.id, pull.offset, len, now),
+                        _ => set.source(pull.id, R::uptime())?.read(pull.offset, len),
+                    })
+                    .await;
                     read.map_err(|error| error.to_string())
                 }
                 Err(malformed) => Err(malformed.to_string()),

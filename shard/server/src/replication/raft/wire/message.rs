@@ -49,7 +49,14 @@ pub(crate) enum Kind {
     Wake = 10,
     /// Asks a node for the promises of its followers, for all groups that the sender leads.
     NodeHeartbeat = 11,
+    /// Like `Install`, for the files of a checkpoint. With a size of 0, it only asks whether the follower wants a snapshot.
+    InstallCheckpoint = 12,
+    /// Requests a byte range of those files.
+    PullCheckpoint = 13,
 }
+
+/// How every version refuses a kind that it does not know.
+pub(crate) const UNKNOWN_KIND: Malformed = Malformed("message kind");
 
 /// The kind, target and sender of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +100,9 @@ impl Header {
             7 => Kind::Pull,
             10 => Kind::Wake,
             11 => Kind::NodeHeartbeat,
-            _ => return Err(Malformed("message kind")),
+            12 => Kind::InstallCheckpoint,
+            13 => Kind::PullCheckpoint,
+            _ => return Err(UNKNOWN_KIND),
         };
         let group = GroupId(reader.u64()?);
         Ok((Header { kind, group, target: reader.u64()?, sender: reader.u64()? }, reader))
@@ -326,6 +335,8 @@ pub(crate) enum InstallState {
     Done(Vote),
     /// The installation failed. The next request resumes it.
     Failed(String),
+    /// The follower asks for the portable file instead of the checkpoint.
+    WantsFile,
 }
 
 pub(crate) fn encode_install(header: Header, install: &Install) -> Bytes {
@@ -358,6 +369,7 @@ pub(crate) fn encode_install_state(state: &InstallState) -> Bytes {
             bytes.put_u8(1);
             put_vote(&mut bytes, vote);
         }
+        InstallState::WantsFile => bytes.put_u8(3),
         InstallState::Failed(reason) => {
             bytes.put_u8(2);
             put_bytes(&mut bytes, reason.as_bytes());
@@ -371,6 +383,7 @@ pub(crate) fn decode_install_state(bytes: Bytes) -> Result<InstallState, Malform
     let state = match reader.u8()? {
         0 => InstallState::Working(reader.u64()?),
         1 => InstallState::Done(reader.vote()?),
+        3 => InstallState::WantsFile,
         2 => InstallState::Failed(String::from_utf8_lossy(&reader.bytes()?).into_owned()),
         _ => return Err(Malformed("snapshot install response")),
     };

@@ -303,24 +303,51 @@ impl<R: Runtime> Peer<R> {
                 "follower has insufficient disk space for a snapshot",
             )));
         }
-        let (set, id) = (snapshot.snapshot.set.clone(), snapshot.snapshot.meta.id);
-        let created = unix_ms(R::wall_clock());
-        let portable = R::blocking(move || set.portable(id, created)).await;
         // A full local disk must not stop the group: openraft retries later.
-        let info = portable.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-        let install = Install { vote, id, stored_bytes: info.stored_bytes, meta: snapshot.meta };
-        let message = message::encode_install(self.header(Kind::Install), &install);
+        let local = |error: odgm_storage::Error| StreamingError::Unreachable(Unreachable::new(&error));
+        let (set, id) = (snapshot.snapshot.set.clone(), snapshot.snapshot.meta.id);
+        let mut install = Install { vote, id, stored_bytes: 0, meta: snapshot.meta };
+        if set.has_checkpoint(id) {
+            let measured = set.clone();
+            install.stored_bytes = R::blocking(move || measured.offered_bytes(id)).await;
+            if let Some(response) = self.await_install(Kind::InstallCheckpoint, &install, idle).await? {
+                set.end_sending(id);
+                return Ok(response);
+            }
+        }
+        // The file is written only now that the follower has answered.
+        let created = unix_ms(R::wall_clock());
+        install.stored_bytes =
+            R::blocking(move || set.portable(id, created)).await.map_err(local)?.stored_bytes;
+        let response = self.await_install(Kind::Install, &install, idle).await?;
+        response.ok_or_else(|| {
+            StreamingError::Unreachable(Unreachable::from_string("follower accepts no snapshot"))
+        })
+    }
 
+    /// Returns `None` if the follower does not take this form of the snapshot.
+    async fn await_install(
+        &self,
+        kind: Kind,
+        install: &Install,
+        idle: Duration,
+    ) -> Result<Option<SnapshotResponse<Types<R>>>, StreamingError<Types<R>>> {
+        let message = message::encode_install(self.header(kind), install);
         let mut progress: Option<(u64, u32)> = None;
         let max_idle_polls = u32::try_from(idle.as_millis() / INSTALL_POLL.as_millis()).unwrap_or(u32::MAX);
         loop {
             let answer = self.request(Class::Bulk, message.clone(), INSTALL_TIMEOUT).await;
+            if matches!(&answer, Err(odgm_transport::Error::Refused(reason)) if reason.contains(message::UNKNOWN_KIND.0))
+            {
+                return Ok(None);
+            }
             let answer = answer
                 .map_err(|error| StreamingError::from(self.error(RPCTypes::InstallSnapshot, &error)))?;
             let state = message::decode_install_state(answer)
                 .map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
             match state {
-                InstallState::Done(vote) => return Ok(SnapshotResponse::new(vote)),
+                InstallState::Done(vote) => return Ok(Some(SnapshotResponse::new(vote))),
+                InstallState::WantsFile => return Ok(None),
                 InstallState::Failed(reason) => {
                     return Err(StreamingError::Unreachable(Unreachable::from_string(reason)));
                 }

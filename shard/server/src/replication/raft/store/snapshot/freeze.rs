@@ -16,7 +16,10 @@ use crate::state::counters::read_counters;
 use crate::state::layout;
 
 /// A checkpoint is not replaced to free fewer bytes than this.
-const MIN_RENEWED_BYTES: u64 = 4 << 20;
+const MIN_RENEWED_BYTES: u64 = 1 << 20;
+
+/// The files that a checkpoint does not link, such as its manifest, are usually smaller than this.
+const OWN_FILE_BYTES: u64 = 256 << 10;
 
 impl SnapshotSet {
     /// Returns whether writes may continue during [`SnapshotSet::freeze`].
@@ -36,7 +39,16 @@ impl SnapshotSet {
                     checkpoints::remove(&target)?;
                     return Err(error);
                 }
-                let unshared = directory_bytes(&target, is_unshared);
+                // Without hard links, all files are copies. With them, a merge may already have replaced some.
+                let has_links = directory_bytes(&target, |file| !is_unshared(file)) > 0;
+                let unshared = directory_bytes(
+                    &target,
+                    if has_links {
+                        |file| is_unshared(file) && file.len() < OWN_FILE_BYTES
+                    } else {
+                        is_unshared
+                    },
+                );
                 let mut state = self.state.lock().unpoisoned();
                 (state.checkpoint_bytes, state.unshared_bytes) = (Some(before), unshared);
                 drop(state);
@@ -74,15 +86,24 @@ impl SnapshotSet {
     /// Returns whether merges have replaced so many tables of the current checkpoint that a new one is worthwhile. It
     /// is not once a follower has asked for the snapshot, because the follower needs the log from there on.
     pub(crate) fn is_outdated(&self) -> Result<bool> {
-        let bytes = self.data_bytes().filter(|bytes| *bytes >= MIN_RENEWED_BYTES);
-        let (Some(bytes), Some(current), Ok(_no_writer)) = (bytes, self.current(), self.writing.try_lock())
+        let (Some(bytes), Some(current), Ok(_no_writer)) =
+            (self.data_bytes(), self.current(), self.writing.try_lock())
         else {
             return Ok(false);
         };
-        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
-        let replaced = unshared.saturating_sub(self.state.lock().unpoisoned().unshared_bytes);
+        if self.state.lock().unpoisoned().checkpoint_bytes == Some(bytes) || self.is_being_sent(current.id) {
+            return Ok(false);
+        }
+        let replaced = self.replaced_bytes();
         Ok(replaced >= MIN_RENEWED_BYTES.max(bytes / 8)
-            && self.store.list()?.iter().all(|info| info.meta.id != current.id))
+            && (replaced > bytes || self.store.list()?.iter().all(|info| info.meta.id != current.id)))
+    }
+
+    /// Returns the size of the files that only the current checkpoint keeps.
+    pub(crate) fn replaced_bytes(&self) -> u64 {
+        let Some(current) = self.current().filter(|_| self.freezes_concurrently()) else { return 0 };
+        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
+        unshared.saturating_sub(self.state.lock().unpoisoned().unshared_bytes)
     }
 
     /// Returns the total file size of the current checkpoint.

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_storage::data::{ApplicationDataStorage, DataImport};
-use odgm_storage::snapshot::SnapshotMeta;
+use odgm_storage::snapshot::{SnapshotMeta, checkpoints};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_storage::{Error, Result};
 
-use super::{HeldSnapshot, SnapshotSet};
+use super::{HeldSnapshot, ReplicaData, SnapshotSet};
 
 /// The snapshot handle that openraft passes around.
 #[derive(Clone)]
@@ -35,12 +35,17 @@ impl SnapshotHandle {
         Ok(())
     }
 
-    /// Replaces all of `data` with this snapshot.
-    pub(crate) fn install(&self, data: &Arc<dyn ApplicationDataStorage>) -> Result<()> {
+    /// Replaces all data of a replica with this snapshot.
+    pub(crate) fn install(&self, into: &SnapshotSet) -> Result<()> {
         let staged = self.staged.lock().unpoisoned().take();
+        if let (None, ReplicaData::Checkpointed(data), Some(path)) =
+            (&staged, &into.data, into.stored_checkpoint(self.meta.id))
+        {
+            return data.restore(&path).map(drop);
+        }
         let import = match staged {
             Some(import) => import,
-            None => self.read_into(data)?,
+            None => self.read_into(&into.data())?,
         };
         import.finish()
     }
@@ -59,19 +64,24 @@ impl fmt::Debug for SnapshotHandle {
 }
 
 impl SnapshotSet {
+    /// Returns the complete checkpoint of a snapshot, also one that was received but not installed yet.
+    fn stored_checkpoint(&self, id: uuid::Uuid) -> Option<std::path::PathBuf> {
+        Some(checkpoints::path(&self.dir, id))
+            .filter(|path| self.freezes_concurrently() && checkpoints::is_complete(path))
+    }
+
     /// Makes an installed snapshot the current one. Copies it into this replica's store if it came from
     /// another store.
     pub(crate) fn adopt(&self, handle: &SnapshotHandle, now: Duration) -> Result<()> {
         let id = handle.meta.id;
-        if self.held(id).is_none_or(|held| held.checkpoint.is_none())
-            && !self.store.list()?.iter().any(|info| info.meta.id == id)
-        {
+        let checkpoint = self.stored_checkpoint(id);
+        if checkpoint.is_none() && !self.store.list()?.iter().any(|info| info.meta.id == id) {
             let mut writer = self.store.create(handle.meta.clone(), 0)?;
             std::io::copy(&mut *handle.set.content(id)?, &mut writer)
                 .map_err(|error| Error::io("copy", self.dir.clone(), error))?;
             writer.finish()?;
         }
-        self.supersede(HeldSnapshot { meta: handle.meta.clone(), checkpoint: None }, now);
+        self.supersede(HeldSnapshot { meta: handle.meta.clone(), checkpoint }, now);
         Ok(())
     }
 }

@@ -1,0 +1,65 @@
+//! Says how many samples a new retention deletes, before `odgm collection update` sets it.
+
+use std::time::SystemTime;
+
+use odgm_shard_client::{ClientError, GridClient, Selected};
+use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::cluster::capture::{self, CaptureSpec, CapturedNames};
+use serde::Deserialize;
+
+use super::list::selected;
+use super::progress::counted;
+use super::series::ntp64;
+use crate::output::{self, Format};
+
+#[derive(Deserialize)]
+struct Update {
+    capture: Vec<CaptureSpec>,
+}
+
+/// An invalid update is left for the node to refuse.
+pub(super) async fn announce(client: &GridClient, format: Format, name: &CollectionName, update: &[u8]) {
+    let Ok(Update { capture: wanted }) = serde_json::from_slice(update) else { return };
+    let Ok(before) = client.captures(name).await else { return };
+    let mut changed = capture::resolve(&wanted, &before).unwrap_or_default();
+    changed.retain(|new| before.iter().any(|old| old.keys == new.keys && old.series != new.series));
+    if changed.is_empty() {
+        return;
+    }
+    let warning = match count_expired(client, name, &CapturedNames::new(&changed)).await {
+        Ok(0) => return,
+        Ok(count) => format!("the new retention deletes {} of {name}", counted(count, "sample")),
+        Err(error) => {
+            format!("failed to count the samples of {name} that the new retention deletes: {error}")
+        }
+    };
+    match format {
+        Format::Text => output::say(&format!("warning: {warning}")),
+        Format::Json => output::say(&serde_json::json!({"warning": warning}).to_string()),
+    }
+}
+
+async fn count_expired(
+    client: &GridClient,
+    name: &CollectionName,
+    names: &CapturedNames,
+) -> Result<u64, ClientError> {
+    let (mut keys, mut count) = (client.list(selected(name, "*".to_owned())), 0);
+    while let Some(page) = keys.next_page().await? {
+        for listed in page.objects {
+            let oldest = names.retention(&listed.key).and_then(|kept| SystemTime::now().checked_sub(kept));
+            let Some(stop) = oldest.map(ntp64).filter(|time| *time > 0).map(series::name) else { continue };
+            let samples =
+                Selected { partition: Some(page.partition), ..selected(name, format!("{}/*", listed.key)) };
+            count += client
+                .list(samples)
+                .start(series::name(0).as_str())
+                .stop(stop.as_str())
+                .totals()
+                .await?
+                .count;
+        }
+    }
+    Ok(count)
+}

@@ -1,0 +1,147 @@
+//! The order in which a node frees disk space. Each round goes one stage further only if the earlier ones are not enough.
+//! Counts rounds, and reads no clock.
+
+/// The number of rounds of writes at the current rate for which space is freed in advance, and the most of the disk that
+/// this may be. The first is for what costs users nothing.
+const HARMLESS_LEAD: (u64, u64) = (30, 8);
+const LEAD: (u64, u64) = (12, 24);
+/// The rounds that the effect of a stage takes to show.
+const SETTLING_ROUNDS: u32 = 4;
+/// The rounds after which dead data that is still not removed no longer counts.
+const STALLED_ROUNDS: u32 = 60;
+/// The rounds without a shortage after which the history may grow again.
+const CALM_ROUNDS: u32 = 120;
+/// The history that a partition always keeps, so that its watchers can continue.
+pub const MIN_HISTORY_BYTES: u64 = 1 << 20;
+
+/// What a round frees. Each stage includes the earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Stage {
+    /// There is enough space.
+    #[default]
+    Nothing,
+    /// Older snapshots, and the files that only checkpoints keep.
+    Snapshots,
+    /// The applied entries of the logs.
+    Log,
+    /// Overwritten and deleted data.
+    DeadBytes,
+    /// The chunks of replaced versions and abandoned uploads, which become history.
+    Chunks,
+    /// The oldest history: see [`history_limit`].
+    History,
+}
+
+/// The inputs of a round, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Shortfall {
+    /// The size of the disk.
+    pub total: u64,
+    /// Its free space.
+    pub free: u64,
+    /// The free space at which the node accepts all writes, including those that it has just refused.
+    pub needed: u64,
+    /// What was written during the last round.
+    pub written: u64,
+    /// The dead data that is being removed.
+    pub pending: u64,
+    /// The least stage that others ask for: merges, lagging replicas, or the disks of a majority.
+    pub requested: Stage,
+}
+
+impl Shortfall {
+    /// Returns the bytes that must be freed to keep accepting writes.
+    pub fn missing(&self) -> u64 {
+        self.wanted().saturating_sub(self.free)
+    }
+
+    /// Returns the free space at which nothing is [missing](Self::missing).
+    pub fn wanted(&self) -> u64 {
+        self.wanted_with(LEAD)
+    }
+
+    fn wanted_with(&self, (rounds, part): (u64, u64)) -> u64 {
+        self.needed.saturating_add(self.written.saturating_mul(rounds).min(self.total / part))
+    }
+}
+
+/// The progress of a node through the stages.
+#[derive(Debug, Default)]
+pub struct ReclaimOrder {
+    /// The consecutive rounds with any need, with missing space, and in which dead data could not cover that.
+    active: u32,
+    short: u32,
+    uncovered: u32,
+    calm: u32,
+}
+
+impl ReclaimOrder {
+    /// Counts a round, and returns its last stage.
+    pub fn next(&mut self, shortfall: &Shortfall) -> Stage {
+        let count = |rounds: u32, holds: bool| if holds { rounds.saturating_add(1) } else { 0 };
+        let (missing, is_remote) = (shortfall.missing(), shortfall.requested == Stage::History);
+        let harmless = if shortfall.wanted_with(HARMLESS_LEAD) > shortfall.free {
+            Stage::DeadBytes
+        } else {
+            Stage::Nothing
+        };
+        let harmless = harmless.max(shortfall.requested.min(Stage::DeadBytes));
+        self.active = count(self.active, harmless > Stage::Nothing);
+        self.short = count(self.short, missing > 0 || is_remote);
+        self.uncovered =
+            count(self.uncovered, missing > shortfall.pending || is_remote || self.short > STALLED_ROUNDS);
+        self.calm = count(self.calm, self.short == 0);
+        match (self.active, self.uncovered) {
+            (1, _) => Stage::Snapshots,
+            (2, _) => harmless.min(Stage::Log),
+            (_, ..SETTLING_ROUNDS) => harmless,
+            (_, rounds) if rounds.is_multiple_of(2 * SETTLING_ROUNDS) => Stage::History,
+            _ => Stage::Chunks,
+        }
+    }
+
+    /// Returns whether the limits on the history end with this round.
+    pub fn has_calmed(&self) -> bool {
+        self.calm == CALM_ROUNDS
+    }
+}
+
+/// Returns the new limit of a history of `own` bytes, if it is lowered. All histories that can help, `all` bytes together,
+/// lose the same share. None is lost if even all of it is less than the `needed` bytes, without which writes are refused
+/// anyway. `wanted` includes those, and the space for the next writes.
+pub fn history_limit(own: u64, all: u64, needed: u64, wanted: u64) -> Option<u64> {
+    // A little more, so that the next write does not start another shortage.
+    let freed = wanted.saturating_add(all / 8).min(all);
+    let limit = (u128::from(own) * u128::from(all - freed) / u128::from(all.max(1))) as u64;
+    Some(limit.max(MIN_HISTORY_BYTES)).filter(|limit| needed <= all && *limit < own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_history_goes_last_and_not_while_dead_data_is_enough() {
+        let stages = |pending, rounds| {
+            let (mut order, shortfall) =
+                (ReclaimOrder::default(), Shortfall { needed: 10, pending, ..Shortfall::default() });
+            let mut stages: Vec<_> = (0..rounds).map(|_| order.next(&shortfall)).collect();
+            stages.dedup();
+            assert_eq!(order.next(&Shortfall::default()), Stage::Nothing);
+            stages
+        };
+        let all = [Stage::Snapshots, Stage::Log, Stage::DeadBytes, Stage::Chunks, Stage::History];
+        assert_eq!(stages(0, 8), all);
+        assert_eq!(stages(10, STALLED_ROUNDS), all[..3]);
+        assert_eq!(stages(10, STALLED_ROUNDS + 8), all);
+    }
+
+    #[test]
+    fn the_history_shrinks_as_far_as_needed_and_never_in_vain() {
+        let limit = |needed| history_limit(40 * MIB, 80 * MIB, needed * MIB, needed * MIB).map(|it| it / MIB);
+        assert_eq!([10, 80, 81].map(limit), [Some(30), Some(1), None]);
+    }
+}

@@ -1,0 +1,59 @@
+//! Refuses an upload that cannot fit before it sends its chunks, and lets replaced versions give way to it.
+
+use odgm_shard_protocol::model::file::{CHUNK_ENCODING, UPLOAD_ENCODING, UPLOAD_REVISION};
+use odgm_shard_protocol::protocol::{Code, Refusal};
+
+use super::handler::RequestHandler;
+use super::refusal;
+use crate::runtime::Runtime;
+use crate::state::{Condition, Operation};
+
+/// The space that the last chunks of an upload need while they are in flight.
+const IN_FLIGHT_BYTES: u64 = 4 << 20;
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Checks the announcement or a chunk of an upload, and passes any other operation.
+    pub(super) fn check_upload(&self, operation: &Operation) -> Result<(), Refusal> {
+        let Operation::Put { value, condition, .. } = operation else { return Ok(()) };
+        if value.encoding == CHUNK_ENCODING {
+            // The quota itself decides exactly.
+            return self.exceeded_share(value.size() as u64).map(drop);
+        }
+        if value.encoding != UPLOAD_ENCODING || *condition != Condition::Revision(UPLOAD_REVISION) {
+            return Ok(());
+        }
+        let bytes: Option<u64> = str::from_utf8(&value.payload).ok().and_then(|text| text.parse().ok());
+        let bytes =
+            bytes.ok_or_else(|| Refusal::parameter("the size of an upload must be a decimal number"))?;
+        if let Some(share) = self.exceeded_share(bytes)? {
+            let message = format!(
+                "an upload of {bytes} bytes exceeds what is left of limits.bytes: the partition may hold {share} bytes"
+            );
+            return Err(Refusal::new(Code::Quota, message).with("limit", share));
+        }
+        if self.limits.borrow().is_volatile {
+            return Ok(());
+        }
+        self.budget.admit_upload(bytes.saturating_add(IN_FLIGHT_BYTES)).map_err(|spare| {
+            let spare = spare.saturating_sub(IN_FLIGHT_BYTES);
+            Refusal::new(
+                Code::ReadOnly,
+                format!("the disk is nearly full: an upload of {bytes} bytes does not fit into {spare}"),
+            )
+        })
+    }
+
+    /// Returns the partition's share of the quota if `bytes` more exceed it, even without the replaced versions.
+    fn exceeded_share(&self, bytes: u64) -> Result<Option<u64>, Refusal> {
+        let Some(share) = self.limits.borrow().share(self.encoder.shard().partitions).bytes else {
+            return Ok(None);
+        };
+        if self.state.view().usage().map_err(refusal::of)?.bytes.saturating_add(bytes) <= share {
+            return Ok(None);
+        }
+        if bytes <= share && self.files.hurry(R::uptime()) {
+            return Err(refusal::busy("replaced versions of files are being removed"));
+        }
+        Ok(Some(share))
+    }
+}
