@@ -29,7 +29,8 @@ def test_the_current_retention_applies_to_the_samples_of_every_writer(
     until(lambda: values(series) == [1, 2])
 
     (tmp_path / "update").write_text(json.dumps({"capture": [{"keys": f"{name}/*", "series": "1h"}]}))
-    node.run("collection", "update", name, "--file", str(tmp_path / "update"))
+    with node.command("collection", "update", name, "--file", str(tmp_path / "update")) as update:
+        assert f"the new retention deletes 1 sample of {name}" in update.communicate()[1]
     until(lambda: values(series) == [2])
     assert [it.expires and it.expires.timestamp() for it in series.list("r7/*")] == [now + 3600]
 

@@ -102,7 +102,7 @@ pub(super) async fn collection(
                 }
             };
             let body = description::settings::<UpdateBody>(client, &name, file.as_deref(), &given).await?;
-            Box::pin(retention::announce(client, format, &name, &body)).await;
+            Box::pin(retention::announce(client, &name, &body)).await;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,

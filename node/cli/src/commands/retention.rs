@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::list::selected;
 use super::progress::counted;
 use super::series::ntp64;
-use crate::output::{self, Format};
+use crate::output;
 
 #[derive(Deserialize)]
 struct Update {
@@ -19,7 +19,7 @@ struct Update {
 }
 
 /// An invalid update is left for the node to refuse.
-pub(super) async fn announce(client: &GridClient, format: Format, name: &CollectionName, update: &[u8]) {
+pub(super) async fn announce(client: &GridClient, name: &CollectionName, update: &[u8]) {
     let Ok(Update { capture: wanted }) = serde_json::from_slice(update) else { return };
     let Ok(before) = client.captures(name).await else { return };
     let mut changed = capture::resolve(&wanted, &before).unwrap_or_default();
@@ -34,10 +34,7 @@ pub(super) async fn announce(client: &GridClient, format: Format, name: &Collect
             format!("failed to count the samples of {name} that the new retention deletes: {error}")
         }
     };
-    match format {
-        Format::Text => output::say(&format!("warning: {warning}")),
-        Format::Json => output::say(&serde_json::json!({"warning": warning}).to_string()),
-    }
+    output::say(&format!("warning: {warning}"));
 }
 
 async fn count_expired(

@@ -16,7 +16,7 @@ use crate::cut::are_equal;
 const VALUE_BYTES: usize = 1 << 20;
 /// Small buffers leave space for values on small disks.
 const SMALL_BUFFERS: [&str; 2] = ["storage.log.segment_bytes=4MiB", "storage.data.write_buffer_bytes=16MiB"];
-/// Disk size of the third node. The disk holds about a quarter as many 1 MiB values.
+/// Disk size of the third node.
 const THIRD_DISK_MIB: usize = 120;
 
 /// A small file system, unmounted when dropped.
@@ -161,7 +161,7 @@ fn revision(node: &Node, collection: &str) -> Option<u64> {
 async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_deletes() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
-    let count = THIRD_DISK_MIB / 2;
+    let count = THIRD_DISK_MIB;
     let (mut nodes, client) = overfilled("raft", &disk, count).await;
     let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: out of disk space");
     until("the third node says that it is behind", says_so);
@@ -170,6 +170,10 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
     nodes[0].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
     until("the cluster's records reach the third node", || nodes[2].shard("later").is_some());
 
+    // The history keeps the deleted values, and one short disk does not shorten it.
+    let update = dir.path().join("update");
+    std::fs::write(&update, "events: {retain: {bytes: 4MiB}}").unwrap();
+    nodes[0].done(&["collection", "update", "default", "--file", update.to_str().unwrap()]);
     delete_all_but_one(&client, count).await;
     let last = revision(&nodes[nodes.await_serving("default")], "default");
     // This requires the leader to measure its data twice, and it pauses ten times as long as each measurement

@@ -3,18 +3,18 @@
 
 pub(super) mod grace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, chunk_hash};
+use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, chunk_hash, chunk_pattern};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use tokio::sync::Notify;
 
 use self::grace::Grace;
-use crate::state::{Change, ChangeKind};
+use crate::state::{Change, ChangeKind, Selection};
 
 /// The least time between two [hurried](FileUse::hurry) rounds.
 const HURRIED_ROUND: Duration = Duration::from_millis(1_500);
@@ -35,6 +35,8 @@ pub(super) struct Files {
     pub(super) known: BTreeMap<ObjectId, Grace>,
     /// The uptime at the end of the last hurried round.
     pub(super) hurried_at: Option<Duration>,
+    /// The chunks that could not be read since they were last written.
+    damaged: BTreeSet<ObjectKey>,
 }
 
 /// The progress of the search for the files from before this replica was serving.
@@ -72,10 +74,13 @@ impl FileUse {
     pub(super) fn note_changes(&self, changes: &[Change]) {
         let mut files = self.lock();
         for Change { key, kind, .. } in changes {
+            files.damaged.remove(key);
             let value = if let ChangeKind::Put(value) = kind { Some(value) } else { None };
             let chunk = value.and_then(|_| chunk_hash(key));
             if chunk.is_some() || value.is_some_and(|value| value.encoding == FILE_ENCODING) {
                 files.has_files = true;
+                // A new manifest replaces a version.
+                files.hurried_at.take_if(|_| chunk.is_none());
                 if files.search.is_some() {
                     files.known.entry(key.object.clone()).or_default();
                 }
@@ -89,6 +94,18 @@ impl FileUse {
                 _ => {}
             }
         }
+    }
+
+    pub(super) fn note_damage(&self, key: &ObjectKey) {
+        self.lock().damaged.extend(chunk_hash(key).map(|_| key.clone()));
+    }
+
+    /// Returns the chunks that the list of an upload omits, so that it sends them again.
+    pub(super) fn damaged_among(&self, selection: &Selection) -> BTreeSet<ObjectKey> {
+        let is_listed = |key: &&ObjectKey| {
+            *selection == Selection::new([chunk_pattern(&key.object).split('/').collect()])
+        };
+        self.lock().damaged.iter().filter(is_listed).cloned().collect()
     }
 
     /// Returns the revision at which a download has read the manifest, which is the attachment of its query.

@@ -128,6 +128,9 @@ impl<R: Runtime> RequestHandler<R> {
                 Box::new(rows.map(|row| row.map(|(value, key, record)| (Some(value), key, record))))
             }
         };
+        let damaged =
+            if is_of_names { self.files.damaged_among(&list.selection) } else { Default::default() };
+        let rows = rows.filter(|row| !row.as_ref().is_ok_and(|(_, key, _)| damaged.contains(key)));
         let evaluator = Evaluator::new(&list.filter, &list.aggregates);
         let pointers = list.pointers_into_stored();
         let rows = rows.map(|row| {

@@ -1,8 +1,8 @@
 //! Point reads: the value of one key.
 
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::Plane;
 use odgm_shard_protocol::protocol::refusal::not_found;
+use odgm_shard_protocol::protocol::{Code, Plane};
 use odgm_transport::session::{Query, Sample};
 
 use super::handler::RequestHandler;
@@ -56,7 +56,13 @@ impl<R: Runtime> RequestHandler<R> {
                         Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
                         Err(error) => Err(refusal::of(error)),
                     },
-                    Err(error) => Err(refusal::of(error)),
+                    Err(error) => {
+                        let refused = refusal::of(error);
+                        if refused.code == Code::Internal {
+                            self.files.note_damage(&point.key);
+                        }
+                        Err(refused)
+                    }
                 }
             }
         };

@@ -107,11 +107,11 @@ impl<R: Runtime> RequestHandler<R> {
                 && parameter(&get.query, "_time").is_none()
         });
         if !points.is_empty() {
-            let (this, horizon) = (self.clone(), horizon.clone());
+            let (this, inbox, horizon) = (self.clone(), inbox.clone(), horizon.clone());
             R::seldom_blocking(move || match this.view(horizon) {
-                Ok(view) => {
-                    points.into_iter().for_each(|get| drop(contain(|| this.answer_captured_key(&view, get))))
-                }
+                Ok(view) => points
+                    .into_iter()
+                    .for_each(|get| drop(contain(|| this.answer_captured_key(&view, &inbox, get)))),
                 Err(refused) => {
                     points.into_iter().for_each(|get| this.refuse(Plane::Data, get.query, refused.clone()))
                 }
@@ -122,8 +122,12 @@ impl<R: Runtime> RequestHandler<R> {
         join_all(streams.into_iter().map(stream)).await;
     }
 
-    fn answer_captured_key(&self, view: &ObjectView, Get { query, key, .. }: Get) {
-        match key.map_or(Ok(None), |key| view.get(&key)) {
+    fn answer_captured_key(&self, view: &ObjectView, inbox: &CaptureInbox, Get { query, key, .. }: Get) {
+        let current = |key: ObjectKey| match view.get(&key)? {
+            Some(record) if view.is_outdated(&key, record.time)? => Ok(None),
+            found => Ok(found),
+        };
+        match key.filter(|key| !inbox.withdrawn.contains(key)).map_or(Ok(None), current) {
             Ok(None) => {}
             Ok(Some(record)) if query.has_room(record.value.size()) => {
                 let sample = self.captured_sample(query.key.clone(), Some(record.value), record.time);

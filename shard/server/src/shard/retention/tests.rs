@@ -138,8 +138,17 @@ fn a_retry_gets_its_first_outcome_although_a_sample_has_become_too_old() {
 }
 
 #[test]
-fn the_retention_overrides_the_deadlines_of_an_earlier_version() {
+fn an_upgrade_shortens_no_deadline() {
     let mut it = Partition::at(NOW);
+    it.apply(None, puts("a", [NOW - YEAR, NOW]));
+    assert_eq!(it.after(59), [NOW - YEAR, NOW]);
+    assert_eq!(it.after(1), [NOW]);
+}
+
+#[test]
+fn a_changed_retention_overrides_the_deadlines_of_an_earlier_version() {
+    let mut it = Partition::at(NOW);
+    it.rule.changed = it.rule.names.clone();
     it.apply(None, puts("a", [NOW - HOUR + 10, NOW]));
     assert_eq!(it.after(10), [NOW]);
     let late = it.table.view().sparing_samples().hiding_expired(Some(Horizon::at((NOW + 100) * 1000)));

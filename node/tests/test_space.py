@@ -1,0 +1,189 @@
+"""Small disks and large values: what a shortage may cost, and what is read and written."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import odgm
+import pytest
+from nodes import Node, prepare_cluster, running, until
+
+MIB = 1 << 20
+THINGS = {"name": "things", "partitions": 1}
+
+
+def single(directory: Path, **settings: object) -> Node:
+    node = Node(directory)
+    node.config["collections"] = [THINGS | settings]
+    return node
+
+
+@contextlib.contextmanager
+def small_disk(node: Node, mebibytes: int) -> Iterator[Path]:
+    disk = node.directory / "disk"
+    disk.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "odgm", disk], check=True)
+    node.config["node"]["data_dir"] = str(disk / "data")
+    try:
+        yield disk
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)
+
+
+def fill(disk: Path, left: int) -> Path:
+    with open(disk / "other", "ab") as other:
+        if (size := shutil.disk_usage(disk).free - left * MIB) > 0:
+            os.posix_fallocate(other.fileno(), other.tell(), size)
+    return disk / "other"
+
+
+def is_low(node: Node) -> bool:
+    return "\nodgm_disk_read_only 1" in node.http("/metrics")
+
+
+def noise(path: Path, mebibytes: int) -> Path:
+    path.write_bytes(os.urandom(mebibytes * MIB))
+    return path
+
+
+def holds(things: odgm.Collection, source: Path) -> bool:
+    (copy := source.with_name("fetched")).unlink(missing_ok=True)
+    things.get_file("map", copy)
+    return copy.read_bytes() == source.read_bytes()
+
+
+def moment() -> str:
+    time.sleep(0.05)
+    now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
+    time.sleep(0.05)
+    return now
+
+
+def undo(node: Node, to: str) -> None:
+    with node.command("--timeout", "50s", "undo", "things/*", "--to", to, "--yes") as process:
+        errors = process.communicate()[1]
+    assert process.returncode == 0, errors
+
+
+@pytest.mark.needs("root")
+def test_a_nearly_full_disk_keeps_captured_values_and_claims(tmp_path: Path) -> None:
+    node = single(tmp_path, capture=[{"keys": "r7/*"}])
+    with small_disk(node, 300) as disk:
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            things, jobs = grid.collection("things"), grid.create_collection("jobs", partitions=1)
+            things.put("angle", 1)
+            until(lambda: list(grid.session.get("r7/angle")))
+            jobs.put("job", 1)
+            claim = jobs.claim(ttl=600, renew=False)
+            assert claim
+            with jobs.lock("dock", ttl=4):
+                until(lambda: fill(disk, 12) and is_low(node))
+                grid.session.put("r7/angle", "2")
+                until(lambda: not list(grid.session.get("r7/angle")))
+                claim.renew()
+                expires = jobs.get("dock").expires
+                until(lambda: fill(disk, 12) and jobs.get("dock").expires > expires)
+        (disk / "other").unlink()
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            grid.collection("things").put("speed", 3)
+            until(lambda: list(grid.session.get("r7/speed")))
+            assert not list(grid.session.get("r7/angle"))
+            assert grid.collection("things").get("angle").json() == 1
+
+
+@pytest.mark.needs("root")
+def test_one_short_disk_of_three_costs_no_history(tmp_path: Path) -> None:
+    nodes = prepare_cluster(tmp_path, THINGS | {"replicas": 3})
+    with contextlib.ExitStack() as stack:
+        disks = {node.name: stack.enter_context(small_disk(node, 300)) for node in nodes}
+        stack.enter_context(running(nodes))
+        things = stack.enter_context(odgm.connect(nodes[0].endpoint)).collection("things")
+        things.put_many({f"route{number}": os.urandom(MIB // 2) for number in range(60)})
+        before = moment()
+        nodes[0].run("delete", "things/*", "--yes")
+        disk = disks[nodes[0].run("shard", "status", "things/0")["serving"]]
+        for _ in range(12):
+            other = fill(disk, 14)
+            time.sleep(0.5)
+        other.unlink()
+        undo(nodes[0], before)
+        assert things.count() == 60
+
+
+@pytest.mark.needs("root")
+def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: Path) -> None:
+    *others, small = prepare_cluster(tmp_path, THINGS | {"replicas": 3, "events": {"enabled": False}})
+    small.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    with small_disk(small, 500) as disk, running([*others, small]), odgm.connect(others[0].endpoint) as grid:
+        things = grid.collection("things")
+
+        def write() -> bytes:
+            for number in range(200):
+                things.put(f"tile{number}", last := os.urandom(MIB // 2))
+            return last
+
+        write()
+        small.stop()
+        last = write()
+        fill(disk, 40)
+        assert not [file for node in others for file in node.directory.glob("data/shards/1-*/snapshots/*")]
+        others[0].run("shard", "snapshot", "things/0")
+        with small:
+            until(lambda: "rebuilding it in place" in (small.directory / "log").read_text())
+            until(small.is_ready)
+            small.run("cluster", "check")
+            others[1].kill()
+            assert things.get("tile199").value == last
+
+
+def test_replaced_versions_give_way_and_a_hopeless_upload_sends_nothing(tmp_path: Path) -> None:
+    with running([single(tmp_path, limits={"bytes": "5MiB"})]) as (node,), odgm.connect(node.endpoint) as grid:
+        things, source = grid.collection("things"), tmp_path / "source"
+        for _ in range(4):
+            things.put_file("map", noise(source, 2))
+        revision = things.get("map").revision
+        with pytest.raises(odgm.Quota, match="an upload of 6291456 bytes"):
+            things.put_file("map", noise(tmp_path / "large", 6))
+        assert "an upload of" in node.run("file", "put", "things/map", str(tmp_path / "large"), code=1)
+        assert things.get("map").revision == revision and holds(things, source)
+
+
+def test_an_upload_that_is_larger_than_the_history_can_be_undone(tmp_path: Path) -> None:
+    node = single(tmp_path, events={"retain": {"bytes": "2MiB"}})
+    with running([node]), odgm.connect(node.endpoint) as grid:
+        things = grid.collection("things")
+        things.put_file("map", good := noise(tmp_path / "good", 1))
+        before = moment()
+        things.put_file("map", noise(tmp_path / "wrong", 12))
+        undo(node, before)
+        assert holds(things, good)
+
+
+def test_a_damaged_payload_is_read_only_by_requests_that_return_it(tmp_path: Path) -> None:
+    node, source = single(tmp_path), noise(tmp_path / "source", 1)
+    values = {name: os.urandom(100_000) for name in ("deleted", "replaced")}
+    with running([node]), odgm.connect(node.endpoint) as grid:
+        grid.collection("things").put_many(values)
+        grid.collection("things").put_file("map", source)
+        node.run("shard", "compact", "things/0")
+        node.stop()
+    for file in node.directory.glob("data/shards/1-*/data/*/values/*"):
+        content = file.read_bytes()
+        for payload in *values.values(), source.read_bytes():
+            content = content.replace(payload[500:600], bytes(100))
+        file.write_bytes(content)
+    with running([node]), odgm.connect(node.endpoint) as grid:
+        things = grid.collection("things")
+        assert len(list(things.list("**", keys_only=True))) == 7 and things.count("de$*") == 1
+        for read in lambda: things.get("deleted"), lambda: holds(things, source):
+            with pytest.raises(odgm.Internal):
+                read()
+        things.delete("deleted")
+        things.put("replaced", 1)
+        things.put_file("map", source)
+        assert things.get("deleted") is None and things.get("replaced").json() == 1 and holds(things, source)
