@@ -131,7 +131,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 partitions,
                 replication: collection.spec.replication,
                 storage: collection.storage,
-                is_series: collection.capture.iter().any(|capture| capture.series.is_some()),
+                is_series: collection.is_series(),
                 partition_by: collection.partition_by,
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),

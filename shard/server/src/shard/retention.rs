@@ -31,6 +31,8 @@ pub struct Retention {
     names: CapturedNames,
     /// The retentions that also override later deadlines.
     changed: CapturedNames,
+    /// Whether a sample with neither a mark nor a deadline never expires.
+    has_permanent: bool,
     /// The size of the collection above which its oldest samples are dropped.
     pub(super) max_bytes: Option<u64>,
 }
@@ -60,6 +62,7 @@ impl Retention {
         captures.iter().any(|capture| capture.series.is_some()).then(|| Retention {
             names: CapturedNames::new(captures),
             changed: CapturedNames::new(&[]),
+            has_permanent: false,
             max_bytes: bytes.filter(|_| captures.iter().all(|capture| capture.drop_oldest)),
         })
     }
@@ -73,16 +76,20 @@ impl Retention {
             .iter_mut()
             .filter(|it| !collection.changed_retentions.contains(&it.keys))
             .for_each(|it| it.series = None);
-        Some(Retention { changed: CapturedNames::new(&captures), ..rule })
+        Some(Retention {
+            changed: CapturedNames::new(&captures),
+            has_permanent: collection.has_permanent_samples,
+            ..rule
+        })
     }
 
-    /// Returns whether a sample outlives its retention, because it keeps this stored deadline.
+    /// Returns whether a sample outlives its retention, because it keeps this stored deadline. 0 is none.
     pub fn keeps_deadline(&self, key: &ObjectKey, stored_unix_ms: u64) -> bool {
-        stored_unix_ms > 0
+        (stored_unix_ms > 0 || self.has_permanent)
             && Mark::decode(key, stored_unix_ms).is_none()
-            && self
-                .expires_unix_ms(key)
-                .is_some_and(|derived| stored_unix_ms > derived.saturating_add(DRIFT_MS))
+            && self.expires_unix_ms(key).is_some_and(|derived| {
+                stored_unix_ms == 0 || stored_unix_ms > derived.saturating_add(DRIFT_MS)
+            })
             && self.changed.retention(key).is_none()
     }
 
@@ -109,7 +116,8 @@ impl Retention {
                 dropped += 1;
                 Some(Mark::Dropped.encode())
             }
-            Some(_) => (time.ahead_ms > 0).then(|| Mark::Kept { ahead_ms: time.ahead_ms }.encode()),
+            Some(_) => (time.ahead_ms > 0 || self.has_permanent)
+                .then(|| Mark::Kept { ahead_ms: time.ahead_ms }.encode()),
         });
         dropped
     }

@@ -75,6 +75,6 @@ impl SampleExpiry for Series {
     }
 
     fn keeps_deadline(&self, key: &ObjectKey, stored_unix_ms: u64) -> bool {
-        stored_unix_ms > 0 && self.rule().is_some_and(|rule| rule.keeps_deadline(key, stored_unix_ms))
+        self.rule().is_some_and(|rule| rule.keeps_deadline(key, stored_unix_ms))
     }
 }

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use odgm_shard_protocol::object::NodeId;
 
 use super::error::Refused;
-use super::program::Program;
-use super::records::{self, Counters};
-use crate::cluster::{ClusterMap, NodeRecord};
-use crate::state::Operation;
+use super::program::{Program, RETAINED_SERIES};
+use super::records::{self, Counters, Revised};
+use crate::cluster::{ClusterMap, CollectionRecord, NodeRecord};
+use crate::state::{Check, Operation, Step};
 
 /// Returns the format version in use: the newest that all members allow, or have ever allowed. An unreachable
 /// member counts with the version that it last reported.
@@ -78,7 +78,19 @@ pub fn finalize(
     // Each new member changes the counters too.
     let checks = vec![records::unchanged(records::counters_key(), Some(counters.revision))];
     let next = Counters { formats: Some(newest), ..counters.record.clone() };
-    Ok((Some(records::txn(checks, vec![records::put(records::counters_key(), &next)])), newest))
+    Ok((Some(keeping_samples(map, checks, vec![records::put(records::counters_key(), &next)])), newest))
+}
+
+/// Completes a transaction that may raise the formats, so that the samples without a time to live stay permanent.
+pub(super) fn keeping_samples(map: &ClusterMap, mut checks: Vec<Check>, mut then: Vec<Step>) -> Operation {
+    for (name, Revised { revision, record }) in &map.collections {
+        if record.is_series() && !record.has_permanent_samples && common_formats(map) < RETAINED_SERIES {
+            let key = records::collection_key(name);
+            checks.push(records::unchanged(key.clone(), Some(*revision)));
+            then.push(records::put(key, &CollectionRecord { has_permanent_samples: true, ..record.clone() }));
+        }
+    }
+    records::txn(checks, then)
 }
 
 /// Checks that a joining node can read the formats that may be in use.

@@ -131,6 +131,10 @@ pub struct CollectionRecord {
     /// later deadline of its own keeps that.
     #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
     pub changed_retentions: std::collections::BTreeSet<String>,
+    /// Whether the series may hold samples that never expire, from a backup or from before cluster format 7. All others
+    /// then have a mark or a deadline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_permanent_samples: bool,
 }
 
 /// A complete backup of a collection.
@@ -198,6 +202,11 @@ pub struct RestoreRecord {
 }
 
 impl CollectionRecord {
+    /// Returns whether the captured keys are series.
+    pub fn is_series(&self) -> bool {
+        self.capture.iter().any(|capture| capture.series.is_some())
+    }
+
     /// Returns whether its replicas lose their objects when they stop.
     pub fn is_volatile(&self) -> bool {
         self.storage == Storage::Memory && self.spec.replication != Replication::Raft

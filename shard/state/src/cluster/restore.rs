@@ -93,6 +93,8 @@ pub fn finish(
         source.map(|source| RestoreRecord { source: source.to_owned(), complete: true });
     collection.record.rewound = true;
     collection.record.changed_retentions.clear();
+    let captures = update.capture.as_ref().unwrap_or(&collection.record.capture);
+    collection.record.has_permanent_samples |= captures.iter().any(|capture| capture.series.is_some());
     if source.is_some() && update.capture.is_some() {
         // The objects have the layout of the backup's captures, whatever the collection captured before.
         collection.record.capture.clear();

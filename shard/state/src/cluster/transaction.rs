@@ -50,7 +50,7 @@ pub fn describe_node(
         checks.push(records::unchanged(records::counters_key(), Some(counters.revision)));
         then.push(records::put(records::counters_key(), &formats::remember(map, &counters.record)));
     }
-    Ok(txn(checks, then))
+    Ok(formats::keeping_samples(map, checks, then))
 }
 
 /// Like [`create_described`], for a collection without captures.
@@ -137,6 +137,7 @@ pub(super) fn create(
         backup: None,
         ancestors: Vec::new(),
         changed_retentions: Default::default(),
+        has_permanent_samples: false,
         storage: *storage,
         partition_by: *partition_by,
     };

@@ -12,6 +12,8 @@ use odgm_shard_protocol::model::clock::deadline_after;
 use odgm_shard_protocol::model::series::Mark;
 use odgm_shard_protocol::object::{CollectionName, Value};
 use odgm_shard_server::cluster::CollectionRecord;
+use odgm_shard_server::cluster::formats::common_formats;
+use odgm_shard_server::cluster::program::RETAINED_SERIES;
 use odgm_shard_server::shard::Retention;
 use odgm_shard_server::state::Selection;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +68,7 @@ fn copy_node(
     let (mut sections, bar) = (Vec::new(), progress::bar("backing up", Some(keys), Unit::Items));
     for collection in collections {
         let name = &collection.spec.name;
-        let series = Retention::of(collection);
+        let series = Retention::of(collection).filter(|_| common_formats(&node.map) >= RETAINED_SERIES);
         for partition in 0..collection.spec.partitions {
             let mut section = writer.section(name, partition);
             let holding = node.read(collection, partition as usize, |view| {

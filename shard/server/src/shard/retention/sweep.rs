@@ -71,7 +71,7 @@ impl Sweep {
                     return Ok(expired);
                 }
                 let deadline = clock.taken_ms(&sample).saturating_add(period_ms);
-                // Its deadline removes it.
+                // Only its own deadline removes it.
                 if deadline <= clock.now_ms()
                     && rule.keeps_deadline(&sample.key, sample.record.expires_unix_ms)
                 {

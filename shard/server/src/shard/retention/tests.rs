@@ -146,6 +146,20 @@ fn an_upgrade_shortens_no_deadline() {
 }
 
 #[test]
+fn a_permanent_sample_of_an_earlier_version_stays_until_the_retention_changes() {
+    let mut it = Partition::at(NOW);
+    it.apply(
+        None,
+        Operation::Load(vec![Step::Put { key: key("a", NOW - YEAR), value: Value::default(), ttl_ms: None }]),
+    );
+    it.rule.has_permanent = true;
+    assert_eq!(it.write(None, puts("a", [NOW])), 0);
+    assert_eq!(it.after(HOUR), [NOW - YEAR]);
+    it.rule.changed = it.rule.names.clone();
+    assert!(it.after(0).is_empty());
+}
+
+#[test]
 fn a_changed_retention_overrides_the_deadlines_of_an_earlier_version() {
     let mut it = Partition::at(NOW);
     it.rule.changed = it.rule.names.clone();
