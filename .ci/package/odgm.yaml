@@ -12,6 +12,6 @@ zenoh:
 http:
   listen: 127.0.0.1:8090
 
-# These are created when the node first starts. Use `odgm collection create` for later ones.
+# The node creates these, and applies later edits while it runs.
 collections:
   - name: default

@@ -128,6 +128,12 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations: { summary: "The last backup of {{ $labels.collection }} is more than two days old." }
+      - alert: OdgmNotHealthy
+        expr: >-
+          max by (namespace, job) (odgm_problems{job=~".*odgm.*"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster has a problem, which odgm status names." }
       - alert: OdgmAccessProblems
         expr: >-
           odgm_access_problems{job=~".*odgm.*"} > 0

@@ -46,6 +46,7 @@ CASES = {
     "OdgmRobotLagging": ("odgm_fleet_lag_seconds", "30x176 3000x3", "0+60x180"),
     "OdgmRobotHasProblems": ("odgm_fleet_problems", "0x170 1x9", "1x180"),
     "OdgmBackupOverdue": ("odgm_backup_timestamp_seconds", "0x180", "-200000x180"),
+    "OdgmNotHealthy": ("odgm_problems", "0x180", "1x180"),
     "OdgmAccessProblems": ("odgm_access_problems", "0x180", "1x180"),
     "OdgmCertificateExpiring": ("odgm_certificate_expiry_timestamp_seconds", "9000000x180", "900000x180"),
     "OdgmUpgradeNotFinalized": ("odgm_upgrade_pending", "1x180", "1x4400"),

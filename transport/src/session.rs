@@ -322,6 +322,11 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
+    /// Whether this is a client. Even without a login, the port to which it connects may restrict it.
+    fn is_client(&self) -> bool {
+        false
+    }
+
     /// Returns the number of other sessions that are connected to this one directly, or 0 if that is unknown.
     fn connections(&self) -> usize {
         0

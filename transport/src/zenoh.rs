@@ -83,6 +83,7 @@ pub struct ZenohSession {
     calls: Arc<()>,
     large: LargeSamples,
     links: Arc<TransportGuard>,
+    is_client: bool,
     has_login: bool,
     tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
@@ -221,6 +222,7 @@ impl ZenohSession {
             large: LargeSamples::new(),
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
+            is_client: options.mode == Mode::Client,
             has_login: options.mode == Mode::Client
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
@@ -562,6 +564,10 @@ impl Session for ZenohSession {
 
     fn has_login(&self) -> bool {
         self.has_login
+    }
+
+    fn is_client(&self) -> bool {
+        self.is_client
     }
 
     fn connections(&self) -> usize {

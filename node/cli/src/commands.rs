@@ -3,6 +3,7 @@
 mod access;
 mod administration;
 mod aligned;
+mod apply;
 mod arguments;
 mod backup;
 mod bench;

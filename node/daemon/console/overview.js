@@ -14,7 +14,7 @@ const HEADLINES = {
 export const overview = (cluster) => [health(cluster), totals(cluster), charts(cluster), nodes(cluster.nodes)];
 
 /** @type {(cluster: any) => HTMLElement} */
-function health({ state, problems, node, cluster, nodes }) {
+function health({ state, problems, node, cluster, nodes, tolerated_failures }) {
   const [tone, headline] = HEADLINES[state];
   const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
   const item = ({ message, remedy }) => h("li", {}, h("b", {}, message), h("span", {}, withCode(remedy)));
@@ -23,6 +23,7 @@ function health({ state, problems, node, cluster, nodes }) {
     { class: `health ${tone}`, role: "status" },
     h("h1", {}, headline),
     h("p", {}, `${cluster.name}, with ${counted(nodes.length, "node")}, as seen from ${node}`),
+    h("p", {}, `It tolerates ${counted(tolerated_failures ?? 0, "failure")} of a node.`),
     problems.length > 0 && h("ul", {}, problems.map(item)),
   );
 }

@@ -93,6 +93,7 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         )),
         (["collections", name], None | Some("status")) => collections::describe(call, name),
         (["collections", name], Some("create" | "restore")) => collections::create(call, name).await,
+        (["collections", name], Some("apply" | "plan")) => collections::apply(call, name).await,
         (["collections", name], Some("delete")) => collections::delete(call, name).await,
         (["collections", name], Some("update" | "restored")) => collections::update(call, name).await,
         (["collections", name], Some("promote" | "demote")) => collections::set_role(call, name).await,
@@ -126,7 +127,7 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(
             op,
-            "status, create, update, delete, repartition, promote, demote, backed_up, restore or restored",
+            "status, create, update, apply, plan, delete, repartition, promote, demote, backed_up, restore or restored",
         )),
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))

@@ -35,6 +35,7 @@ mod layer;
 mod layers;
 mod memory;
 mod mirror;
+mod placeholders;
 mod ports;
 mod provenance;
 mod released;
@@ -98,9 +99,8 @@ pub struct Configuration {
     pub limits: LimitOptions,
     /// The cleanup of [stored files](../build/files.md#cleanup).
     pub files: FilesSection,
-    /// Collections to create at any start if they are missing, unless they were explicitly deleted.
-    /// Differences from existing collections are reported, never applied. Defaults to a single collection,
-    /// `default`, with one replica.
+    /// Collections to create if they are missing, unless they were explicitly deleted. Later edits of the file are
+    /// [applied](../operate/collections.md) to them. Defaults to a single collection, `default`.
     pub collections: Vec<CollectionSpec>,
     /// Objects that the node keeps equal with another cluster, as `odgm sync` does.
     pub sync: Vec<SyncOptions>,
@@ -454,7 +454,7 @@ fn default_collection() -> CollectionSpec {
     CollectionSpec {
         name: "default".into(),
         partitions: DEFAULT_PARTITIONS,
-        replicas: Some(1),
+        replicas: None,
         replication: Replication::Raft,
         events: EventsSpec::default(),
         indexes: Vec::new(),

@@ -17,6 +17,7 @@ pub(crate) mod snapshot;
 pub mod status;
 mod storage;
 pub(crate) mod tick;
+mod tolerance;
 pub(crate) mod view;
 
 pub use crate::reports::{fleet, mirrors, overview, report};

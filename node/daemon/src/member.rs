@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::program::{FORMATS, Program};
 use odgm_shard_server::cluster::{ClusterMap, formats};
 use odgm_shard_server::liveness::Liveness;
@@ -28,6 +29,7 @@ use crate::config::{Configuration, Upgrade};
 use crate::member::system::{SYSTEM_GROUP, SystemShard};
 use crate::member::table::Shards;
 use crate::peers::messages::ReplicaReport;
+use crate::reports::report::Problem;
 
 /// This node, from before it joins a cluster until it stops.
 #[derive(Debug)]
@@ -48,6 +50,9 @@ pub(crate) struct Member {
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
     pub(crate) failure: watch::Sender<Option<Failure>>,
+    /// The collections of the configuration as it was last read, or why it is invalid.
+    pub(crate) described: watch::Sender<Result<Arc<[CollectionDefinition]>, String>>,
+    pub(crate) configuration_problems: std::sync::Mutex<Vec<Problem>>,
     started: Instant,
 }
 
@@ -56,6 +61,8 @@ impl Member {
         let liveness = Liveness::new(links.clone());
         liveness.update(|own| own.session = Some(session_id.clone()));
         Member {
+            described: watch::Sender::new(Ok(config.descriptions().into())),
+            configuration_problems: Default::default(),
             config,
             node: NodeId(links.me().0),
             links,

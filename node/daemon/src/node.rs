@@ -243,6 +243,16 @@ impl Node {
         self.port.follow(load, &self.context.access).await;
     }
 
+    /// Applies what has changed in the `collections` of a configuration. Errors become a problem in the status.
+    pub fn apply_collections(&self, config: Result<&Configuration, &crate::config::ConfigErrors>) {
+        let described = config.map(|config| config.descriptions().into());
+        let _ = self
+            .context
+            .member
+            .described
+            .send_replace(described.map_err(|errors| errors.to_string().replace('\n', "; ")));
+    }
+
     /// Makes [`Node::follow_access`] and the HTTP server read their files now instead of within seconds.
     pub fn request_reload(&self) {
         self.context.access.reloads.send_replace(());
@@ -420,7 +430,9 @@ async fn join_cluster(
     tasks.spawn(leader_balance::follow(member.clone()));
     tasks.spawn(background::follow(host.consistency.clone()));
     tasks.spawn(background::expire_reports(host.consistency.clone()));
-    tasks.spawn(configured_collections::create(member.clone()));
+    tasks.spawn(
+        member.stop.clone().run_until_cancelled_owned(configured_collections::follow(context.admin.clone())),
+    );
     tasks.spawn(admin::serve(context.admin.clone()));
     let reports = fleet::serve(context.admin.fleet.clone(), context.clients.clone());
     tasks.spawn(member.stop.clone().run_until_cancelled_owned(reports));

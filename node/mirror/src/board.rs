@@ -41,6 +41,8 @@ pub struct Notice {
     pub changes_behind: u64,
     /// What it is waiting for.
     pub problem: Option<String>,
+    /// See [`Status::fault`](crate::status::Status::fault).
+    pub fault: Option<String>,
     /// The questions for which it has passed on all earlier changes.
     pub passed: Vec<u64>,
 }
@@ -119,6 +121,16 @@ impl Board {
         };
         let own = all().filter(|((known, _), (notice, _))| !is_represented(known, notice));
         own.map(|((known, _), (notice, _))| (known.1.as_str(), notice)).collect()
+    }
+
+    /// Describes the faults of the running syncs and mirrors.
+    pub fn faults(&self, now: Duration) -> Vec<String> {
+        let alive = self.notices.iter().filter(|(_, posted)| is_alive(posted, now));
+        alive
+            .filter_map(|((Objects(collection, _), _), (notice, _))| {
+                Some(format!("the {} of {collection} is failing: {}", notice.kind, notice.fault.as_ref()?))
+            })
+            .collect()
     }
 
     /// Returns the last notice of the sync of exactly these objects, and its age.

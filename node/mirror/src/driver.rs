@@ -62,7 +62,7 @@ impl Driver {
             if !may_retry || failures == ATTEMPTS {
                 return Err(*problem.error);
             }
-            self.status.wait_because(problem.error.to_string());
+            self.status.wait_for(&problem);
             delay = if started.elapsed() > STABLE { RETRY_DELAYS.0 } else { (delay * 2).min(RETRY_DELAYS.1) };
             let remaining = delay.saturating_sub(started.elapsed()).max(RETRY_DELAYS.0);
             if self.stop.run_until_cancelled(tokio::time::sleep(remaining)).await.is_none() {
@@ -83,7 +83,7 @@ impl Driver {
         let holder = holder.map(|found| String::from_utf8_lossy(&found.value).into_owned());
         let locked = self.locked(side, holder.as_deref(), &format!("{collection}/{name}"));
         if holder.is_some() {
-            self.status.wait_because(locked.error.to_string());
+            self.status.wait_for(&locked);
         }
         let pending = locks.lock(&name, self.lock_ttl).holder(presence::holder());
         match pending.wait(self.lock_wait()).unless(self.stop.cancelled()).await {
@@ -108,7 +108,7 @@ impl Driver {
                 if began.elapsed() > self.lock_wait() {
                     return Err(locked);
                 }
-                self.status.wait_because(locked.error.to_string());
+                self.status.wait_for(&locked);
                 tokio::time::sleep(RETRY_DELAYS.0).await;
             } else if let Some(lock) = self.lock(here, records, &subset.id()).await? {
                 if self.post(here, subset).await.is_none() {

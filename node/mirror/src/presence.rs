@@ -75,6 +75,7 @@ impl Presence {
             lag_ms: summary.lag_ms,
             changes_behind: summary.changes_behind,
             problem: summary.problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
+            fault: status.fault().map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
             passed: questions
                 .iter()
                 .filter(|(_, known_ms)| Some(**known_ms) < synced_ms)

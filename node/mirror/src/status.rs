@@ -11,8 +11,13 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::problem::{Error, Problem, Retry};
+
 /// Maximum number of messages that wait to be printed. Further ones are dropped.
 const MAX_NOTES: usize = 64;
+/// The fault of a mirror whose samples are dropped, and how long it lasts after the last one.
+const DROPPING: &str = "the target drops samples whose times are too old or ahead of its clock";
+const DROPPING_MS: u64 = 60_000;
 
 /// The position in a partition of the source. The target has acknowledged every change before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,8 +116,12 @@ struct Inner {
     /// Empty until an attempt has started mirroring.
     partitions: Vec<Progress>,
     problem: Option<String>,
+    /// Whether that is only an outage of the link, or another process that does the work.
+    is_expected: bool,
     puts: u64,
     dropped: u64,
+    /// The [`steady_ms`] of the last dropped sample.
+    dropped_ms: u64,
     deletes: u64,
     compared: u64,
     conflicts: Option<u64>,
@@ -139,7 +148,26 @@ impl Status {
 
     /// Records why nothing is mirrored until the next attempt starts.
     pub fn wait_because(&self, problem: String) {
-        self.lock().problem = Some(problem);
+        let mut inner = self.lock();
+        (inner.problem, inner.is_expected) = (Some(problem), false);
+    }
+
+    /// Like [`Status::wait_because`], for a problem that may need nobody's attention.
+    pub(crate) fn wait_for(&self, problem: &Problem) {
+        let mut inner = self.lock();
+        inner.problem = Some(problem.error.to_string());
+        inner.is_expected =
+            matches!(*problem.error, Error::Unreachable(_)) || problem.retry == Retry::AfterLock;
+    }
+
+    /// Returns why it is refused, stopped or dropping data. Being offline is no fault.
+    pub fn fault(&self) -> Option<String> {
+        let inner = self.lock();
+        if let Some(problem) = &inner.problem {
+            return (!inner.is_expected).then(|| problem.clone());
+        }
+        let drops = (steady_ms() < inner.dropped_ms + DROPPING_MS).then(|| DROPPING.to_owned());
+        inner.partitions.iter().find_map(|progress| progress.problem.clone()).or(drops)
     }
 
     pub(crate) fn resume(&self) {
@@ -181,12 +209,13 @@ impl Status {
         inner.puts = inner.puts.saturating_sub(samples);
         let before = inner.dropped;
         inner.dropped += samples;
+        if samples > 0 {
+            inner.dropped_ms = steady_ms();
+        }
         let total = inner.dropped;
         drop(inner);
         if total.checked_ilog10() > before.checked_ilog10() {
-            self.note(format!(
-                "the target drops samples whose times are too old or ahead of its clock ({total} so far)"
-            ));
+            self.note(format!("{DROPPING} ({total} so far)"));
         }
     }
 

@@ -51,4 +51,52 @@ impl GridClient {
         let question = Question { call, collection: None, rid, changes, repeats };
         wire::json(&self.ask(&question).await?)
     }
+
+    /// Creates a collection, or applies what has changed in its description since that was last applied. It never
+    /// deletes data: check [`Applied::unapplied`]. With `dry_run`, nothing changes.
+    ///
+    /// # Errors
+    /// As [`GridClient::admin`]. An invalid description changes nothing.
+    pub async fn apply_collection(
+        &self,
+        name: &str,
+        description: &serde_json::Value,
+        dry_run: bool,
+    ) -> Result<Applied> {
+        let op = if dry_run { "plan" } else { "apply" };
+        let reply = self
+            .admin(&format!("collections/{name}"), Some(op), &[], Some(description.to_string().into()))
+            .await?;
+        serde_json::from_value(reply).map_err(|error| super::error::ClientError::Malformed(error.to_string()))
+    }
+}
+
+/// The result of [`GridClient::apply_collection`].
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct Applied {
+    /// Whether the collection is new.
+    pub created: bool,
+    /// What was changed in an existing one.
+    pub changes: Vec<FieldChange>,
+    /// The changes that need a command.
+    pub unapplied: Vec<FieldChange>,
+}
+
+/// A field in which a description differs from its collection.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct FieldChange {
+    /// Its path, such as `limits.objects`.
+    pub field: String,
+    /// The value of the collection, or null.
+    pub from: serde_json::Value,
+    /// The value of the description, or null.
+    pub to: serde_json::Value,
+    /// Why it is not applied. Empty if it is.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// What applies it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub remedy: String,
 }

@@ -62,6 +62,7 @@ mod watch;
 mod wire;
 mod write;
 
+pub use admin::{Applied, FieldChange};
 pub use buffer::{Reserved, SharedBuffer};
 pub use cache::Cache;
 pub use catch_up::Place;

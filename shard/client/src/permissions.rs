@@ -1,4 +1,4 @@
-//! The permissions of a login. A node drops a forbidden request without replying, so a client with a login
+//! The permissions of a login. A node drops a forbidden request without replying, so a client
 //! fetches its roles and rejects such a request itself.
 
 use std::collections::BTreeMap;
@@ -60,7 +60,8 @@ impl Permissions {
     /// Checks an action in advance and returns the refusal if it is forbidden. Queries the node on first use,
     /// and again before refusing.
     pub(super) async fn refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
-        if !self.session.has_login() {
+        // Most clients without a login are unrestricted, so a query is checked only after it has got no reply.
+        if !self.session.has_login() && action == Action::Query {
             return None;
         }
         let known = self.known.lock().unpoisoned().clone();
@@ -74,16 +75,18 @@ impl Permissions {
     /// Checks an action against freshly fetched roles. Used after a request got no reply, because the roles
     /// may have changed.
     pub(super) async fn current_refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
-        if !self.session.has_login() {
-            return None;
-        }
-        let roles = self.fetch(TIMEOUT).await.filter(|roles| !allows(roles, action, key))?;
+        let (timeout, subject) = match (self.session.has_login(), self.session.is_client()) {
+            (true, _) => (TIMEOUT, "this login"),
+            (false, true) => (TIMEOUT / 4, "a client of this port"),
+            (false, false) => return None,
+        };
+        let roles = self.fetch(timeout).await.filter(|roles| !allows(roles, action, key))?;
         let verb = if action == Action::Query { "query" } else { "subscribe to" };
         let reason = match Vec::from_iter(roles.keys().map(String::as_str)).join(", ") {
             names if names.is_empty() => "it has no role".to_owned(),
             names => format!("none of its roles ({names}) covers all of it"),
         };
-        Some(Refusal::new(Code::Forbidden, format!("this login may not {verb} {key}: {reason}")))
+        Some(Refusal::new(Code::Forbidden, format!("{subject} may not {verb} {key}: {reason}")))
     }
 
     /// Returns how a request on `key` may be batched, according to the cached roles: `Some(None)` on the key of its

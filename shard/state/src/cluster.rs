@@ -5,6 +5,7 @@
 //! them using [`membership`].
 
 pub mod answers;
+pub mod apply;
 pub mod backup;
 pub mod balance;
 pub mod capture;

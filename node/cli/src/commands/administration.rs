@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
 use super::objects::read;
-use super::{aligned, description, health, repartition, retention, ros_types, slow};
+use super::{aligned, apply, description, health, repartition, retention, ros_types, slow};
 use crate::output::{self, Failure, Format, plain};
 use crate::terminal;
 
@@ -92,9 +92,13 @@ pub(super) async fn collection(
                 description::settings::<CollectionDefinition>(client, &name, file.as_deref(), &given).await?;
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
-        Collection::Update { name, file, ros, rid } => {
+        Collection::Apply { name, file, dry_run } => {
+            return apply::run(client, format, &name, &file, dry_run).await;
+        }
+        Collection::Update { name, file, replicas, ros, rid } => {
             let given = match &file {
                 Some(path) => read(path)?,
+                None if replicas.is_some() => json!({"replicas": replicas}).to_string().into_bytes(),
                 None => {
                     let topics = ros_types::captures(&ros)?;
                     let present = description::fetch(client, Some(&name)).await?;

@@ -19,6 +19,27 @@ pub(super) fn load(layers: &Layers) -> Result<LoadedConfiguration, ConfigErrors>
     Configuration::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
 }
 
+/// Names the file that is read.
+pub(super) fn source(layers: &Layers) -> String {
+    layers.config.as_ref().map_or_else(
+        || "no configuration file was read".to_owned(),
+        |file| format!("read {}", file.display()),
+    )
+}
+
+/// Returns a warning for each file in a usual place that is not read.
+pub(super) fn unread_files(layers: &Layers) -> Vec<String> {
+    let read = layers.config.as_ref().and_then(|file| file.canonicalize().ok());
+    let mut files: Vec<_> =
+        ["odgm.yaml", "/etc/odgm/odgm.yaml"].into_iter().flat_map(std::fs::canonicalize).collect();
+    files.dedup();
+    files.retain(|file| Some(file) != read.as_ref());
+    files
+        .iter()
+        .map(|file| format!("{} exists, but only the file of --config is read", file.display()))
+        .collect()
+}
+
 fn loaded(layers: &Layers) -> Result<Configuration, Failure> {
     let loaded = load(layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
@@ -44,6 +65,7 @@ pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
     let is_unmounted =
         |directory: &std::path::Path| is_in_pod && directory.is_absolute() && !directory.exists();
     let config = loaded(layers)?;
+    unread_files(layers).iter().for_each(|warning| output::say(warning));
     let mut errors = config.check_files(is_unmounted);
     let token = &config.http.token_file;
     if !token.is_empty() && !std::path::Path::new(token).parent().is_some_and(is_unmounted) {
@@ -60,10 +82,11 @@ pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
     ports.push(config.http_port(config.data_access(layers.config.is_some())));
     let printed = match format {
         Format::Text => {
+            output::say(&source(layers));
             ports.iter().for_each(|port| output::say(&port.to_string()));
             output::line("ok")
         }
-        Format::Json => output::line(json!({"ok": true, "ports": ports}).to_string()),
+        Format::Json => output::line(json!({"ok": true, "file": layers.config.as_ref().map(|file| file.to_string_lossy()), "ports": ports}).to_string()),
     };
     Ok(printed?)
 }

@@ -40,7 +40,12 @@ pub(super) async fn availability(client: &GridClient) -> Option<Availability> {
     let mut access_problems: Vec<String> =
         views.iter().flat_map(|view| view.access_problems.clone()).collect();
     access_problems.sort();
-    views.into_iter().max_by_key(rank).map(|best| Availability { access_problems, ..best })
+    let tolerated_failures = views.iter().filter_map(|view| view.tolerated_failures).min();
+    views.into_iter().max_by_key(rank).map(|best| Availability {
+        access_problems,
+        tolerated_failures,
+        ..best
+    })
 }
 
 /// Returns the local status of the best connected node.

@@ -1,7 +1,9 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+mod edits;
 mod hangups;
 mod stop_requests;
+mod systemd;
 mod temporary;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,6 +15,7 @@ use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
 
+use futures_util::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 
 use self::hangups::Hangups;
@@ -29,9 +32,12 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     let hangups = Hangups::new(&start)?;
 
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
-    for warning in &loaded.warnings {
+    tracing::info!("{}", configuration::source(&start.layers));
+    let unread = if start.temporary { Vec::new() } else { configuration::unread_files(&start.layers) };
+    for warning in loaded.warnings.iter().chain(&unread) {
         tracing::warn!("{warning}");
     }
+    let watchdog = systemd::Watchdog::start();
     let metrics = Metrics::install();
     let stop = CancellationToken::new();
     let upkeep = tokio::spawn(metrics.clone().upkeep(stop.clone()));
@@ -51,6 +57,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
         started = Node::start_with(config) => started.map_err(|error| failed(format!("{error:#}")))?,
         () = terminate.next() => return Ok(output::DONE),
     };
+    watchdog.watch(Some(&node));
     let code = match HttpServer::start_for(&node, Views::of(&node, metrics), settings).await {
         Ok(server) => {
             let console = format!("{scheme}://{}", reachable(server.address()));
@@ -65,6 +72,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
             output::REFUSED
         }
     };
+    watchdog.watch(None);
     let needs_restart = code != output::DONE && temporary.is_none() && node.needs_restart();
     let is_forced = tokio::select! {
         () = node.stop_before_exit() => false,
@@ -169,6 +177,8 @@ async fn serve(
     terminate: &mut StopRequests,
     hangups: Hangups,
 ) -> u8 {
+    // A temporary node changes its collections after they are read.
+    let edits = OptionFuture::from(greeting.is_none().then(|| edits::follow(node, layers.clone())));
     let ready = async {
         if node.ready().await.is_ok() {
             tracing::info!("ready");
@@ -186,7 +196,7 @@ async fn serve(
         }
     }));
     let running = async {
-        tokio::join!(ready, access);
+        tokio::join!(ready, access, edits, systemd::report_readiness(node));
         std::future::pending::<()>().await;
     };
     tokio::select! {

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::administration::{NODE_COLUMNS, show_collections, show_list, size};
 use super::arguments::Status;
 use super::health::{self, ClusterStatus};
+use super::progress::counted;
 use crate::output::{self, Failure, Format, plain};
 
 /// Interval between the screens of `--watch`.
@@ -20,7 +21,10 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(client: &GridClient, format: Format, status: Status) -> Result<(), Failure> {
     if !status.watch {
-        return once(client, format).await;
+        return match once(client, format).await? {
+            false if status.check => Err(Failure::Refused("the cluster is not healthy".into())),
+            _ => Ok(()),
+        };
     }
     // Reports a wrong root or a missing permission, which the loop could not tell from an outage.
     client.admin("health", None, &[], None).await?;
@@ -51,7 +55,7 @@ fn clear_terminal() -> std::io::Result<()> {
 
 fn show_overview(overview: &Overview) -> Result<(), Failure> {
     let partitions: Vec<_> = overview.collections.iter().map(|collection| collection.shards.len()).collect();
-    show_headline(&overview.problems, overview.nodes.len(), &partitions)?;
+    show_headline(&overview.problems, overview.nodes.len(), &partitions, overview.tolerated_failures)?;
     let last = overview.traffic.first().cloned().unwrap_or_default();
     let traffic =
         [("reads", last.reads), ("writes", last.writes), ("lists", last.lists)].map(|(kind, it)| {
@@ -95,8 +99,8 @@ fn show_overview(overview: &Overview) -> Result<(), Failure> {
 }
 
 /// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows the
-/// local view of one node and fails.
-async fn once(client: &GridClient, format: Format) -> Result<(), Failure> {
+/// local view of one node and fails. Returns whether the cluster is healthy.
+async fn once(client: &GridClient, format: Format) -> Result<bool, Failure> {
     let begun = Instant::now();
     let agreed = tokio::select! {
         agreed = agreed_status(client) => agreed,
@@ -118,9 +122,9 @@ async fn show_local_status(
     format: Format,
     status: ClusterStatus,
     begun: Instant,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let node = status.health.as_ref().map(|view| view.node.clone()).unwrap_or_default();
-    output::read_or_not(show_status(client, format, status).await)?;
+    output::read_or_not(show_status(client, format, status).await.map(drop))?;
     let message = format!(
         "the system shard is unavailable; this status is the local view of {node} and may be out of date"
     );
@@ -140,26 +144,28 @@ async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
     Ok(ClusterStatus { health, cluster: cluster.unwrap_or_default(), nodes, collections: collections? })
 }
 
-async fn show_status(client: &GridClient, format: Format, status: ClusterStatus) -> Result<(), Failure> {
+async fn show_status(client: &GridClient, format: Format, status: ClusterStatus) -> Result<bool, Failure> {
     // The overview is that of the nearest node, and the availability that of the best connected one.
-    let reported =
-        health::overview(client).await.unwrap_or_default().nodes.into_iter().flat_map(|node| node.problems);
+    let overview = health::overview(client).await;
+    let is_known = overview.is_some() && status.health.is_some();
+    let reported = overview.unwrap_or_default().nodes.into_iter().flat_map(|node| node.problems);
     let problems = status.health.clone().unwrap_or_default().diagnose(reported);
     if format == Format::Json {
         let mut shown = json!(status);
         shown["state"] = json!(status.health.map(|_| Problem::state(&problems)));
         shown["problems"] = json!(problems);
-        return Ok(output::line(shown.to_string())?);
+        output::line(shown.to_string())?;
+        return Ok(is_known && problems.is_empty());
     }
     let ClusterStatus { health, cluster, nodes, collections } = status;
     let collections: Vec<CollectionMeta> =
         serde_json::from_value(collections).map_err(|error| ClientError::Malformed(error.to_string()))?;
     // Nodes of earlier versions do not report their health.
-    if health.is_some() {
+    if let Some(health) = &health {
         let members =
             nodes.as_array().into_iter().flatten().filter(|node| node["state"] != json!(NodeState::Waiting));
         let partitions: Vec<_> = collections.iter().map(|collection| collection.shards.len()).collect();
-        show_headline(&problems, members.count(), &partitions)?;
+        show_headline(&problems, members.count(), &partitions, health.tolerated_failures)?;
     }
     show_list(format, &nodes, &NODE_COLUMNS, "no nodes")?;
     output::line("")?;
@@ -175,6 +181,11 @@ async fn show_status(client: &GridClient, format: Format, status: ClusterStatus)
         }
     }
     output::table(&["SHARD", "SERVING", "REPLICAS"], rows, "no collections")?;
+    for name in health.iter().flat_map(|health| &health.with_few_replicas) {
+        output::line(format!(
+            "{name} has too few replicas to lose a node; run `odgm collection update {name} --replicas 3`"
+        ))?;
+    }
     if let Some(said) = formats(&cluster) {
         output::line(said)?;
     }
@@ -187,12 +198,17 @@ async fn show_status(client: &GridClient, format: Format, status: ClusterStatus)
             cluster["root"]
         ))?;
     }
-    Ok(())
+    Ok(is_known && problems.is_empty())
 }
 
 /// Prints whether the cluster is healthy, or each problem with its remedy. `partitions` has the number of partitions
 /// of each collection.
-fn show_headline(problems: &[Problem], members: usize, partitions: &[usize]) -> Result<(), Failure> {
+fn show_headline(
+    problems: &[Problem],
+    members: usize,
+    partitions: &[usize],
+    tolerated: Option<usize>,
+) -> Result<(), Failure> {
     let line = |problem: &Problem| {
         format!(
             "{}: {}. {}\n",
@@ -201,13 +217,19 @@ fn show_headline(problems: &[Problem], members: usize, partitions: &[usize]) -> 
             problem.remedy
         )
     };
+    let tolerated = tolerated.map(|count| format!("tolerates {}", counted(count as u64, "failure")));
     if !problems.is_empty() {
-        return Ok(output::line(problems.iter().map(line).collect::<String>())?);
+        let end = tolerated.map_or_else(|| "\n".to_owned(), |it| format!(" The cluster {it}.\n"));
+        return Ok(output::line(problems.iter().map(line).collect::<String>().replacen('\n', &end, 1))?);
     }
     let counts =
         [(members, "node"), (partitions.len(), "collection"), (partitions.iter().sum(), "partition")];
     let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
-    Ok(output::line(format!("healthy: {}\n", counts.join(", ")))?)
+    Ok(output::line(format!(
+        "healthy: {}{}\n",
+        counts.join(", "),
+        tolerated.map(|it| format!("; {it}")).unwrap_or_default()
+    ))?)
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::apply::{self, Plan, Source};
 use odgm_shard_server::cluster::description::{CollectionDefinition, UpdateBody};
 use odgm_shard_server::cluster::records::BackupRecord;
 use odgm_shard_server::cluster::repartition::{self, Phase};
@@ -51,7 +52,7 @@ fn summary(
     op: Option<&str>,
 ) -> Value {
     let mut described = meta::describe(&admin.member, map, name, collection);
-    let unset = json!({"replicas": null, "indexes": [], "limits": {}});
+    let unset = json!({"replicas": collection.replicas(), "indexes": [], "limits": {}});
     for (field, value) in [unset, settings(collection)].iter().filter_map(Value::as_object).flatten() {
         described[field] = value.clone();
     }
@@ -89,10 +90,7 @@ pub(super) async fn create(call: AdminCall<'_>, name: &str) -> Result<Value, Ref
     let description: CollectionDefinition = request.body_named(name)?;
     let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
     captures::check(admin, name, &description.capture)?;
-    // A deleted collection of this name may still accept writes, which would be lost.
-    if !settled(admin, || !has_deleted_shards(admin, system)).await {
-        return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served"));
-    }
+    await_deleted_shards(admin, system).await?;
     let incarnation = Uuid::new_v4();
     let per_node = admin.member.config.limits.replicas_per_node as usize;
     let idempotent = IdempotentRequest::of(call)?;
@@ -109,6 +107,44 @@ pub(super) async fn create(call: AdminCall<'_>, name: &str) -> Result<Value, Ref
     // Wait so that the client can write to the new collection immediately.
     settled(admin, || is_served(admin, &system.map().borrow(), name)).await;
     reply(describe(call, name), created)
+}
+
+/// Creates or changes a collection as its description says. With `op=plan`, only tells what would happen.
+pub(super) async fn apply(call: AdminCall<'_>, name: &str) -> Result<Value, Refusal> {
+    let AdminCall { admin, system, request } = call;
+    let (description, given): (CollectionDefinition, Value) =
+        (request.body_named(name)?, request.body_named(name)?);
+    captures::check(admin, name, &description.capture)?;
+    await_deleted_shards(admin, system).await?;
+    let (survey, incarnation) = (ReplicaSurvey::take(admin).await, *Uuid::new_v4().as_bytes());
+    let compute = |map: &ClusterMap| {
+        let (parsed, limits, source) =
+            (apply::validate(&description)?, survey.placement_limits(), Source::Client(&given));
+        let Some(collection) = map.collections.get(&parsed) else {
+            let creation = apply::create(map, &description, source, incarnation, limits.replicas_per_node)?;
+            return Ok((creation, json!({"created": true, "changes": [], "unapplied": []})));
+        };
+        let plan = Plan::new(&collection.record, &description, source);
+        let nothing = Operation::Txn { checks: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
+        let reply = json!({"created": false, "changes": plan.changes, "unapplied": plan.unapplied});
+        Ok((plan.operation(map, &parsed, &limits)?.unwrap_or(nothing), reply))
+    };
+    if request.op.as_deref() == Some("plan") {
+        return Ok(system.change_if(|map| compute(map).map(|(_, reply)| (None, reply))).await?);
+    }
+    let (Changed::Now(reply) | Changed::Before(reply)) =
+        idempotent_request::change(system, IdempotentRequest::of(call)?.as_ref(), compute).await?;
+    settled(admin, || is_served(admin, &system.map().borrow(), name)).await;
+    await_shards(admin, system).await;
+    Ok(reply)
+}
+
+/// A deleted collection may still accept writes to its name, which would be lost.
+async fn await_deleted_shards(admin: &Admin, system: &SystemShard) -> Result<(), Refusal> {
+    match settled(admin, || !has_deleted_shards(admin, system)).await {
+        true => Ok(()),
+        false => Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served")),
+    }
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.

@@ -95,7 +95,7 @@ impl AdminRequest {
 
 /// Returns whether an operation may change the cluster or a replica.
 pub(crate) fn is_change(op: &str) -> bool {
-    !["list", "status", "snapshots", "overview", "slow", "read", "check", "losses"].contains(&op)
+    !["list", "status", "snapshots", "overview", "slow", "read", "check", "losses", "plan"].contains(&op)
 }
 
 /// Answers a query with the result of `answer`. A panic in it is contained: state changes only in the tasks of

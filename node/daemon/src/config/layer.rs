@@ -8,6 +8,9 @@ use figment::{Figment, Metadata, Profile, Provider};
 use odgm_transport::settings::ZenohSettings;
 
 use super::document::Document;
+use super::error::dotted;
+use super::placeholders::Placeholders;
+use super::secret::shown_path;
 use super::{ConfigError, ConfigErrors, slips};
 
 pub(super) const PREFIX: &str = "ODGM_";
@@ -50,6 +53,25 @@ impl Layer {
         let layer = Layer::single(format!("environment variable {name}"), &path, value, shape);
         // `access` has no default, and ignoring it would leave the port open.
         (path.len() > 1 || path[0] == "access" || layer.fits(shape)).then_some(layer)
+    }
+
+    pub(super) fn expanded(
+        mut self,
+        placeholders: &mut Placeholders,
+        shape: &Value,
+    ) -> Result<Self, ConfigError> {
+        // Without a default, the type is unknown. Numbers may be quoted anyway.
+        let convert = |path: &[String], text: &str| match (shape_at(shape, path), text.parse::<bool>()) {
+            (None, Ok(truth)) => truth.into(),
+            (None, _) if path[0] != "zenoh" => text.into(),
+            (default, _) => value_like(default, text),
+        };
+        for (name, value) in &mut self.tree {
+            placeholders.expand(std::slice::from_ref(name), value, &convert).map_err(|(path, problem)| {
+                ConfigError { key: dotted(&shown_path(&path)), ..unreadable(self.source.clone(), problem) }
+            })?;
+        }
+        Ok(self)
     }
 
     /// Overrides the earlier layers. zenoh's keys are normalized first, so that they override in any notation.

@@ -9,6 +9,7 @@ use figment::value::Value;
 use super::document::{self, Document};
 use super::error::json;
 use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
+use super::placeholders::Placeholders;
 use super::provenance::Provenance;
 use super::secret::shown_setting;
 use super::{ConfigError, ConfigErrors, Configuration, MemoryLimit, ReloadedAccess, slips};
@@ -153,23 +154,32 @@ impl Merged {
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
         let file = file.map(read_file).transpose()?;
         let mut warnings = Vec::new();
-        if let Some(file) = &file {
-            figment = Layer::file(file, &shape, &mut warnings)?.merge_into(figment, &mut warnings)?;
-        }
         let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();
+        let mut placeholders = Placeholders::new(&variables);
+        if let Some(file) = &file {
+            figment = Layer::file(file, &shape, &mut warnings)?
+                .expanded(&mut placeholders, &shape)?
+                .merge_into(figment, &mut warnings)?;
+        }
         let mut ignored = Vec::new();
         for (name, value) in variables.into_iter().filter(|(name, _)| !CLIENTS.contains(&name.as_str())) {
             match Layer::variable(&name, &value, &shape) {
-                Some(layer) => figment = layer.merge_into(figment, &mut warnings)?,
+                Some(layer) => {
+                    figment = layer.expanded(&mut placeholders, &shape)?.merge_into(figment, &mut warnings)?
+                }
                 None => ignored.push((name, value)),
             }
         }
         for Setting { path, value } in settings {
             let is_known = shape_at(&shape, path).is_some_and(|default| default.as_dict().is_none());
             let source = format!("--set {}={}", path.join("."), shown_setting(path, value, is_known));
-            figment = Layer::single(source, path, value, &shape).merge_into(figment, &mut warnings)?;
+            figment = Layer::single(source, path, value, &shape)
+                .expanded(&mut placeholders, &shape)?
+                .merge_into(figment, &mut warnings)?;
         }
+        ignored.retain(|(name, _)| !placeholders.used.contains(name));
+        warnings.append(&mut placeholders.warnings);
         Ok(Merged { figment, shape, file, ignored, warnings })
     }
 

@@ -11,6 +11,7 @@ use odgm_shard_server::replication::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::health::snapshot::NodeSnapshot;
+use crate::health::tolerance;
 use crate::member::system::SYSTEM_GROUP;
 use crate::reports::report::Problem;
 
@@ -42,6 +43,11 @@ pub struct Availability {
     /// The stalled disks of other nodes, the zones whose loss would stop a shard, and the nodes that are too old.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<Problem>,
+    /// How many more nodes may fail while all replicated partitions keep serving. Earlier versions do not report it.
+    pub tolerated_failures: Option<usize>,
+    /// The collections that have too few replicas to lose a node, although the cluster has enough nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with_few_replicas: Vec<String>,
 }
 
 /// Whether a shard is available.
@@ -117,6 +123,9 @@ impl Availability {
             view.unreachable_for_clients = unreachable.map(|(_, name)| name.clone()).collect();
         }
         view.problems = view.describe();
+        view.tolerated_failures =
+            Some(if view.problems.is_empty() { tolerance::tolerated_failures(node) } else { 0 });
+        view.with_few_replicas = tolerance::with_few_replicas(map);
         view.risks = risks(node);
         view.risks.extend(formats::outdated(map).into_iter().map(|name| {
             let message = format!("{name} runs an older version that cannot read the cluster's formats");

@@ -70,6 +70,7 @@ fn set_from_memory(context: &NodeContext) {
     gauge!("odgm_nodes", "state" => "absent").set(availability.absent.len() as f64);
     gauge!("odgm_cluster_has_majority")
         .set(u8::from(node.system.is_some() && !availability.lacks_majority()));
+    gauge!("odgm_tolerated_failures").set(availability.tolerated_failures.unwrap_or(0) as f64);
     gauge!("odgm_sessions").set(resources.sessions as f64);
     gauge!("odgm_inflight_bytes").set(context.host.budget.taken_bytes() as f64);
     usage::metrics().for_each(|(name, value)| gauge!(name).set(value));

@@ -33,6 +33,7 @@ use crate::member::Failure;
 use crate::member::system::SYSTEM_GROUP;
 use crate::peers::messages::OtherCluster;
 use crate::reports::readiness::Readiness;
+use crate::reports::report::Problem;
 use crate::reports::writes::Writes;
 
 /// What a node knows about itself and its cluster.
@@ -101,6 +102,9 @@ pub(crate) struct NodeSnapshot {
     pub(crate) is_isolated: bool,
     pub(crate) other_clusters: Vec<OtherCluster>,
     pub(crate) access_problems: Vec<String>,
+    pub(crate) configuration_problems: Vec<Problem>,
+    /// The syncs and mirrors of this cluster that are refused, stopped or dropping data.
+    pub(crate) sync_faults: Vec<String>,
     pub(crate) writes: Arc<BTreeMap<CollectionName, Writes>>,
     pub(crate) withdrawals: Vec<Withdrawal>,
     /// Whether this node captures keys as a peer of a router, which does not relay the samples of its other peers.
@@ -145,6 +149,8 @@ impl NodeSnapshot {
         let system = system_shard.as_ref().map(|system| ReplicaSnapshot::of_system(&system.raft));
         let (records, links) = (context.member.records(), context.member.links.stats());
         let missing = records.lacking(&context.member.config.collections).map(|spec| spec.name.clone());
+        let configuration_problems = context.member.configuration_problems.lock().unpoisoned().clone();
+        let sync_faults = context.inventory.board.lock().unpoisoned().faults(odgm_transport::uptime::now());
         NodeSnapshot {
             node: context.member.node,
             name: context.member.config.node.name.clone(),
@@ -188,6 +194,8 @@ impl NodeSnapshot {
             is_isolated: context.clients.gateway().is_some_and(|gateway| gateway.turns_clients_away()),
             other_clusters: context.survey.known.met(now),
             access_problems: context.access.problems(),
+            configuration_problems,
+            sync_faults,
             writes: context.activity.writes.lock().unpoisoned().summary.clone(),
             withdrawals: context.host.captures.withdrawals(),
             can_miss_samples: context.member.config.zenoh.mode == ZenohMode::Peer

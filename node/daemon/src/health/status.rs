@@ -9,6 +9,7 @@ use crate::health::snapshot::NodeSnapshot;
 use crate::health::view::ClusterView;
 use crate::member::system::SYSTEM_GROUP;
 use crate::membership::restore_status;
+use crate::reports::report::Problem;
 pub use crate::shards::status::snapshot;
 use crate::shards::status::{replica, shard};
 
@@ -75,9 +76,11 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         .collect();
     let mut log = layer(&node.storage.log);
     log["bytes"] = json!(log_bytes);
+    let problems = view.problems();
     let health = json!({
         "state": overall_state(&view),
-        "problems": view.problems(),
+        "overall": Problem::state(&problems),
+        "problems": problems,
         "cluster": view.availability,
         "log": log,
         "snapshot": layer(&node.storage.snapshot),

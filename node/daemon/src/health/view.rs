@@ -88,6 +88,9 @@ pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Pro
     let remedy = "Correct the file. The node reads it again by itself.";
     let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
     problems.extend(access.map(|message| Problem::warning(message, remedy)));
+    problems.extend(node.configuration_problems.iter().cloned());
+    let remedy = "Correct the cause, here or at the other cluster. It then continues by itself.";
+    problems.extend(node.sync_faults.iter().map(|message| Problem::warning(message.clone(), remedy)));
     if node.can_miss_samples {
         let message = format!(
             "{name} can miss captured samples: it is connected to a router as a peer, and routers do not relay between peers"

@@ -3,7 +3,7 @@
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, moves};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, apply, moves};
 use odgm_shard_server::replication::ShardState;
 use odgm_transport::link::{PeerId, RpcError};
 use uuid::Uuid;
@@ -46,7 +46,7 @@ async fn execute(
             return Ok(NodeReply::Records(Box::new(ClusterMap::read(&system.raft.view())?)));
         }
         NodeRequest::CreateCollections { collections } => {
-            create_missing(member, system, &collections).await?
+            create_missing(member, system, from, &collections).await?
         }
         NodeRequest::KeepReplica { group, replica } => {
             let kept = ReplicaRecord { replica, node: from };
@@ -68,6 +68,7 @@ async fn execute(
 async fn create_missing(
     member: &Member,
     system: &SystemShard,
+    from: NodeId,
     descriptions: &[CollectionDefinition],
 ) -> Result<(), ChangeError> {
     for description in descriptions {
@@ -78,7 +79,10 @@ async fn create_missing(
             if map.lacking(std::slice::from_ref(spec)).next().is_none() {
                 return Ok((None, false));
             }
-            Ok((Some(transaction::create_defined(map, description, incarnation, per_node)?), true))
+            Ok((
+                Some(apply::create(map, description, apply::Source::Node(from), incarnation, per_node)?),
+                true,
+            ))
         });
         if created.await? {
             tracing::info!(collection = spec.name, "created");

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
+use crate::admin::configured_collections;
 use crate::admin::losses;
 use crate::clients::port::discovery;
 use crate::context::NodeContext;
@@ -113,6 +114,9 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Join { cluster, record } => {
             let enrolment = context.host.enrolment.clone();
             enrolled(tokio::task::spawn_blocking(move || enrolment.join(cluster, &record)).await)
+        }
+        NodeRequest::ApplyCollection { collection } => {
+            configured_collections::answer(&context.admin, NodeId(from.0), &collection).await
         }
         NodeRequest::CreateCollections { .. }
         | NodeRequest::KeepReplica { .. }

@@ -56,6 +56,8 @@ pub(crate) enum NodeRequest {
         /// The collections in the sender's configuration.
         collections: Vec<CollectionDefinition>,
     },
+    /// Applies a description from the sender's configuration. Sent to the node that serves the system shard.
+    ApplyCollection { collection: Box<CollectionDefinition> },
     /// Asks whether this replica was permanently removed from its group. Sent to the node that serves the
     /// group.
     #[serde(rename = "without")]

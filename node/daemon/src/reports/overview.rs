@@ -24,6 +24,7 @@ pub struct Overview {
     /// See [`Problem::state`].
     pub state: String,
     pub problems: Vec<Problem>,
+    pub tolerated_failures: Option<usize>,
     pub nodes: Vec<NodeOverview>,
     pub collections: Vec<CollectionOverview>,
     pub interval_ms: u64,

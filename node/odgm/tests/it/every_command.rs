@@ -157,6 +157,7 @@ fn a_collection_is_created_changed_and_deleted() {
     tour.run("collection create users --partitions 1");
     tour.write("change", "events: {retain: {count: 7654321}}");
     tour.run("collection update users --file change");
+    tour.run("collection apply users --file change --dry-run");
     tour.shows("collection describe users", "7654321");
     tour.run("collection repartition users 2");
     tour.shows("collection describe users", "{partition: 1,");

@@ -57,7 +57,7 @@ fn sizes_and_health_cover_the_whole_cluster() {
         assert_eq!([&listed["objects"], &listed["bytes"]], [300, 300 * (4 + 13 + 16 + 16)], "{listed}");
     }
     assert!(cluster[2].done(&["collection", "list"]).contains("14.36 KiB"));
-    let healthy = "healthy: 3 nodes, 2 collections, 10 partitions\n";
+    let healthy = "healthy: 3 nodes, 2 collections, 10 partitions; tolerates 1 failure\n";
     until("the cluster is healthy", || cluster[1].done(&["status"]).starts_with(healthy));
 
     let arguments = ["--connect", cluster[2].endpoint(), "cluster", "status", "--watch", "-o", "json"];

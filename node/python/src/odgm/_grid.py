@@ -157,6 +157,13 @@ class Grid:
         self._client.forget(name)
         return collection
 
+    async def apply_collection(self, name: str, *, dry_run: bool = False, **description: Json) -> dict[str, Any]:
+        """Creates a collection, or applies what has changed in its description. Never deletes data."""
+        path = f"collections/{self.collection(name).name}"
+        applied: dict[str, Any] = await self.admin(path, "plan" if dry_run else "apply", description)
+        self._client.forget(name)
+        return applied
+
     async def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
         """Deletes a collection with all its objects."""
         with contextlib.suppress(*[NoCollection] if missing_ok else []):

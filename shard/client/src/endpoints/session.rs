@@ -157,6 +157,10 @@ impl Session for MovingSession {
         self.current().is_ok_and(|current| current.has_login())
     }
 
+    fn is_client(&self) -> bool {
+        self.current().is_ok_and(|current| current.is_client())
+    }
+
     fn connections(&self) -> usize {
         self.current().map_or(0, |current| current.connections())
     }

@@ -125,8 +125,8 @@ pub struct CollectionSpec {
     /// Number of partitions, 1..=1024.
     #[serde(default = "default_partitions")]
     pub partitions: u32,
-    /// Number of replicas per partition, 1..=7 and at most the number of nodes. Defaults to 3, or the number
-    /// of nodes if there are fewer; 1 for replication `none`.
+    /// Number of replicas per partition, 1..=7 and at most the number of nodes. If omitted, it grows with
+    /// the cluster up to 3; 1 for replication `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
     /// The replication kind.

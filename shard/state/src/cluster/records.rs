@@ -9,6 +9,8 @@
 //!
 //! Every change is one transaction that checks the revisions of the records that it was computed from.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use odgm_shard_protocol::model::{Ancestor, CollectionRole};
 use odgm_shard_protocol::object::{
@@ -129,12 +131,41 @@ pub struct CollectionRecord {
     pub ancestors: Vec<Ancestor>,
     /// The keys of the series whose retention a user has changed since the last restore. In the others, a sample with a
     /// later deadline of its own keeps that.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
-    pub changed_retentions: std::collections::BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub changed_retentions: BTreeSet<String>,
     /// Whether the series may hold samples that never expire, from a backup or from before cluster format 7. All others
     /// then have a mark or a deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_permanent_samples: bool,
+    /// The files that have described the collection. If an older version omits them, differences are only reported.
+    #[serde(default, skip_serializing_if = "AppliedFiles::is_empty")]
+    pub(super) applied: AppliedFiles,
+}
+
+/// What [`apply`](super::apply) remembers. A description is stored as the hashes of its values, by path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct AppliedFiles {
+    /// By the id of the node. The empty name stands for the clients.
+    pub(super) files: BTreeMap<String, AppliedFile>,
+    /// The last edit of each field on any node.
+    pub(super) latest: Option<BTreeMap<String, u64>>,
+    /// The hashes of the nodes' recent files, the newest first.
+    pub(super) seen: Vec<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct AppliedFile {
+    pub(super) fields: BTreeMap<String, u64>,
+    /// The paths that have differed from the collection ever since the file was first read.
+    pub(super) unapplied: BTreeSet<String>,
+}
+
+impl AppliedFiles {
+    fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
 }
 
 /// A complete backup of a collection.
@@ -202,6 +233,11 @@ pub struct RestoreRecord {
 }
 
 impl CollectionRecord {
+    /// Returns the number of replicas of each partition, also while that still grows with the cluster.
+    pub fn replicas(&self) -> u32 {
+        self.spec.replicas.or(self.shards.first().map(|shard| shard.replicas.len() as u32)).unwrap_or(1)
+    }
+
     /// Returns whether the captured keys are series.
     pub fn is_series(&self) -> bool {
         self.capture.iter().any(|capture| capture.series.is_some())

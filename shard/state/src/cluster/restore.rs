@@ -52,7 +52,7 @@ pub fn begin_defined(
             },
             incarnation,
             replicas_per_node,
-            restore,
+            |record| record.restore = restore,
         );
     };
     let mut replaced = map.clone();

@@ -12,7 +12,7 @@ use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ReplicaId};
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
 use crate::cluster::program::{APPLICATION_COMMANDS, MARKED_LOCKS, Program, RETAINED_SERIES, ROS_TYPES};
-use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
+use crate::cluster::records::{self, Counters, hexadecimal, txn};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, formats, layout};
 use crate::state::{Operation, Step};
 
@@ -90,7 +90,7 @@ pub fn create_defined(
     incarnation: [u8; 16],
     replicas_per_node: usize,
 ) -> Result<Operation, Refused> {
-    create(map, definition, incarnation, replicas_per_node, None)
+    create(map, definition, incarnation, replicas_per_node, |_| {})
 }
 
 pub(super) fn create(
@@ -98,7 +98,7 @@ pub(super) fn create(
     CollectionDefinition { spec, capture, storage, partition_by }: &CollectionDefinition,
     incarnation: [u8; 16],
     replicas_per_node: usize,
-    restore: Option<RestoreRecord>,
+    finish: impl FnOnce(&mut CollectionRecord),
 ) -> Result<Operation, Refused> {
     let name = spec.validate()?;
     if map.collections.contains_key(&name) {
@@ -123,13 +123,16 @@ pub(super) fn create(
     next.create(&name);
     let shards = layout::place(map, &name, (spec.partitions, replicas), &mut next, replicas_per_node)?;
     let incarnation = hexadecimal(incarnation);
-    let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };
-    let record = CollectionRecord {
+    // An omitted count stays open until the cluster is large enough.
+    let is_final = spec.replicas_on(usize::MAX) == Ok(replicas);
+    let spec = CollectionSpec { replicas: u32::try_from(replicas).ok().filter(|_| is_final), ..spec.clone() };
+    let mut record = CollectionRecord {
         spec,
         incarnation,
         shards,
         capture,
-        restore,
+        restore: None,
+        applied: Default::default(),
         repartition: None,
         rewound: false,
         origin,
@@ -141,6 +144,7 @@ pub(super) fn create(
         storage: *storage,
         partition_by: *partition_by,
     };
+    finish(&mut record);
     Ok(txn(
         vec![
             records::unchanged(records::counters_key(), Some(counters.revision)),
@@ -224,6 +228,17 @@ pub fn update_collection(
     update: CollectionUpdate,
     limits: &PlacementLimits<'_>,
 ) -> Result<Operation, Refused> {
+    update_record(map, name, update, limits, |_| {})
+}
+
+/// Like [`update_collection`]. `finish` changes fields of the record that are not settings.
+pub(super) fn update_record(
+    map: &ClusterMap,
+    name: &CollectionName,
+    update: CollectionUpdate,
+    limits: &PlacementLimits<'_>,
+    finish: impl FnOnce(&mut CollectionRecord),
+) -> Result<Operation, Refused> {
     let collection =
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
     let mut record = collection.record.clone();
@@ -235,6 +250,7 @@ pub fn update_collection(
         });
         record.changed_retentions = changed.map(|capture| capture.keys.clone()).collect();
     }
+    finish(&mut record);
     let spec = update.apply(&record.spec)?;
     all_read(map, &spec)?;
     capture::check_indexes(&record.capture, spec.indexes.len())?;

@@ -61,14 +61,29 @@ pub enum Collection {
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the changes, in JSON or YAML; - reads stdin.
-        #[arg(long, required_unless_present = "ros_topic")]
+        #[arg(long, required_unless_present_any = ["ros_topic", "replicas"])]
         file: Option<PathBuf>,
+        /// The new number of replicas.
+        #[arg(long, conflicts_with_all = ["file", "ros_topic"])]
+        replicas: Option<u32>,
         /// The ROS topics to add, or whose types to replace.
         #[command(flatten)]
         ros: Box<RosTopics>,
         /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
+    },
+    /// Create a collection from a file, or apply what has changed in that file. Never deletes data.
+    Apply {
+        /// The name of the collection.
+        #[arg(value_parser = collection)]
+        name: CollectionName,
+        /// File with the description, in JSON or YAML; - reads stdin.
+        #[arg(long)]
+        file: PathBuf,
+        /// Only print what would change.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Change the number of partitions while the collection is in use.
     #[command(
@@ -153,6 +168,9 @@ pub struct Status {
     /// Refresh every two seconds, with request rates and latencies.
     #[arg(short, long)]
     pub watch: bool,
+    /// Exit with 1 if the cluster has any problem.
+    #[arg(long, conflicts_with = "watch")]
+    pub check: bool,
 }
 
 /// `odgm node`.

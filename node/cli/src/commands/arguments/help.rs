@@ -72,6 +72,7 @@ const EXAMPLES: &[&str] = &[
     "collection create fleet --capture 'fleet/**' --index battery=/battery",
     "collection create latched --ros-topic /map --ros-type nav_msgs/msg/OccupancyGrid",
     "collection update users --file users.yaml",
+    "collection apply users --file users.yaml --dry-run",
     "collection repartition users 16",
     "collection promote robots",
     "collection demote robots",

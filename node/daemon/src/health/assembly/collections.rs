@@ -30,7 +30,7 @@ pub(super) fn describe(view: &ClusterView) -> Vec<CollectionOverview> {
         let shards: Vec<_> = shards.collect();
         let settings = [
             ("replication", json!(spec.replication)),
-            ("replicas", json!(spec.replicas)),
+            ("replicas", json!(record.replicas())),
             ("limits", json!(spec.limits)),
             ("indexes", json!(spec.indexes)),
             ("events", json!(spec.events)),

@@ -166,6 +166,11 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         "1 while this node reaches a majority of the replicas of the system shard",
     ),
     (
+        "odgm_tolerated_failures",
+        "",
+        "How many more nodes may fail while all replicated partitions keep serving. Take the minimum over the nodes",
+    ),
+    (
         "odgm_peer_round_trip_seconds",
         "peer",
         "Round trip of a message to another node, measured every second",

@@ -123,6 +123,14 @@ class Grid:
         )
         return Collection(run(creating))
 
+    def apply_collection(self, name: str, *, dry_run: bool = False, **description: Json) -> dict[str, Any]:
+        """Creates a collection, or applies what has changed in its description. Never deletes data.
+
+        The fields are those of the configuration file. Returns `created`, the `changes`, and those that are
+        `unapplied` because they need a command.
+        """
+        return run(self._core.apply_collection(name, dry_run=dry_run, **description))
+
     def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
         """Deletes a collection with all its objects."""
         run(self._core.delete_collection(name, missing_ok=missing_ok))

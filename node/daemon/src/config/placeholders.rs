@@ -1,0 +1,103 @@
+//! Expands `${NAME}` in the values of a layer, and a leading `~/` in its paths. No message shows a variable's value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use figment::value::Value;
+
+/// The ends of the keys whose values are paths.
+const PATHS: [&str; 6] = ["_file", "_dir", "cert", "_certificate", ".key", "_private_key"];
+
+/// Converts the text of a variable to the type of the key.
+pub(super) type Convert<'a> = &'a dyn Fn(&[String], &str) -> Value;
+
+pub(super) struct Placeholders {
+    variables: BTreeMap<String, String>,
+    /// The names that were expanded.
+    pub(super) used: BTreeSet<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Placeholders {
+    pub(super) fn new(variables: &[(String, String)]) -> Self {
+        Placeholders {
+            variables: variables.iter().cloned().collect(),
+            used: BTreeSet::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Fails with the path of a value and its problem.
+    pub(super) fn expand(
+        &mut self,
+        path: &[String],
+        value: &mut Value,
+        convert: Convert<'_>,
+    ) -> Result<(), (Vec<String>, String)> {
+        let mut inner =
+            |name: String, value: &mut Value| self.expand(&[path, &[name]].concat(), value, convert);
+        match value {
+            Value::Dict(_, fields) => {
+                fields.iter_mut().try_for_each(|(name, value)| inner(name.clone(), value))
+            }
+            Value::Array(_, items) => {
+                items.iter_mut().enumerate().try_for_each(|(at, value)| inner(at.to_string(), value))
+            }
+            Value::String(_, text) if text.contains("${") || text.starts_with('~') => {
+                *value = self.expand_text(path, text, convert).map_err(|problem| (path.to_vec(), problem))?;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn expand_text(&mut self, path: &[String], text: &str, convert: Convert<'_>) -> Result<Value, String> {
+        let key = path.join(".");
+        let is_path = PATHS.iter().any(|end| key.ends_with(end));
+        let is_home = |text: &str| is_path && (text == "~" || text.starts_with("~/"));
+        if is_path && (is_home(text) || text.contains("${")) && has_content(Path::new(text)) {
+            self.warnings.push(format!("{key} is not expanded, because a path with the literal name {text:?} exists; stop the node, and move it"));
+            return Ok(text.into());
+        }
+        let is_whole = text.starts_with("${") && text.find('}') == Some(text.len() - 1);
+        // These may contain any text.
+        let is_free = key.ends_with("password") || key.ends_with("definition");
+        let expanded = if is_whole || !is_free { self.substitute(text)? } else { text.to_owned() };
+        Ok(if is_home(&expanded) {
+            format!("{}{}", self.variable("HOME")?, &expanded[1..]).into()
+        } else if is_whole && !is_free && !is_path {
+            convert(path, &expanded)
+        } else {
+            expanded.into()
+        })
+    }
+
+    fn substitute(&mut self, mut text: &str) -> Result<String, String> {
+        let mut expanded = String::new();
+        while let Some((before, (name, after))) =
+            text.split_once("${").and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+        {
+            if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+            {
+                return Err("has a placeholder that is not of the form ${NAME}".to_owned());
+            }
+            expanded.extend([before, self.variable(name)?]);
+            text = after;
+        }
+        Ok(expanded + text)
+    }
+
+    /// An empty value could turn off a token or a secret.
+    fn variable(&mut self, name: &str) -> Result<&str, String> {
+        self.used.insert(name.to_owned());
+        let value = self.variables.get(name).filter(|value| !value.is_empty());
+        value
+            .map(String::as_str)
+            .ok_or_else(|| format!("needs the environment variable {name}, which is unset or empty"))
+    }
+}
+
+/// Earlier versions took paths literally, and their data must not be left behind.
+fn has_content(path: &Path) -> bool {
+    path.read_dir().map_or_else(|_| path.exists(), |mut entries| entries.next().is_some())
+}
