@@ -110,7 +110,7 @@ def test_a_refusal_names_its_cause_and_an_offline_robot_is_healthy(tmp_path: Pat
     }
     (password := tmp_path / "password").write_text("another-password")
     login = {"user": "alice", "password_file": str(password), "timeout": "2s"}
-    robot.config["sync"] = [{"collection": "default", "connect": [site.endpoint]} | login]
+    robot.config["sync"] = [{"collection": "default", "objects": "r7:", "connect": [site.endpoint]} | login]
     with running([robot]):
         until(lambda: "sync is waiting" in (robot.directory / "log").read_text())
         robot.run("status", "--check")

@@ -141,11 +141,30 @@ def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: P
             assert things.get("tile199").value == last
 
 
+@pytest.mark.needs("root")
+def test_a_refused_upload_costs_no_history_that_would_not_help(tmp_path: Path) -> None:
+    node = single(tmp_path)
+    node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    with small_disk(node, 300), running([node]), odgm.connect(node.endpoint) as grid:
+        things = grid.collection("things")
+        things.put("route", 1)
+        before = moment()
+        things.delete("route")
+        for number in range(80):
+            things.put(f"tile{number}", os.urandom(MIB))
+        node.run("shard", "compact", "things/0")
+        node.run("shard", "snapshot", "things/0")
+        with pytest.raises(odgm.ReadOnly, match="does not fit"):
+            things.put_file("map", noise(tmp_path / "large", 200))
+        assert things.get("route", at=datetime.fromisoformat(before)) and not things.count("map/*")
+
+
 def test_replaced_versions_give_way_and_a_hopeless_upload_sends_nothing(tmp_path: Path) -> None:
     with running([single(tmp_path, limits={"bytes": "5MiB"})]) as (node,), odgm.connect(node.endpoint) as grid:
         things, source = grid.collection("things"), tmp_path / "source"
         for _ in range(4):
             things.put_file("map", noise(source, 2))
+            assert holds(things, source)
         revision = things.get("map").revision
         with pytest.raises(odgm.Quota, match="an upload of 6291456 bytes"):
             things.put_file("map", noise(tmp_path / "large", 6))

@@ -60,8 +60,7 @@ impl Permissions {
     /// Checks an action in advance and returns the refusal if it is forbidden. Queries the node on first use,
     /// and again before refusing.
     pub(super) async fn refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
-        // Most clients without a login are unrestricted, so a query is checked only after it has got no reply.
-        if !self.session.has_login() && action == Action::Query {
+        if !self.session.has_login() && !self.session.is_client() {
             return None;
         }
         let known = self.known.lock().unpoisoned().clone();

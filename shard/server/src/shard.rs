@@ -46,6 +46,7 @@ pub mod traffic;
 mod transfer;
 mod undo;
 mod upkeep;
+pub mod upload_space;
 mod uploads;
 mod wait;
 mod waiters;

@@ -1,12 +1,12 @@
 //! Frees disk space in the [order](odgm_shard_server::replication::reclaim_order) that costs users the least.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::reclaim_order::{
-    MIN_HISTORY_BYTES, ReclaimOrder, Shortfall, Stage, history_limit,
+    MIN_HISTORY_BYTES, ReclaimOrder, Shortfall, Stage, history_limit, needs_short_disks, reported_spare_bytes,
 };
 use odgm_shard_server::replication::{DiskPolicy, Reclaim, Role};
 use odgm_storage::composite::DiskMeasurement;
@@ -24,6 +24,8 @@ const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(2);
 const REFUSAL_ROUNDS: u32 = 20;
 /// What counts as missing at least while writes are refused. The log may lack a segment.
 const MIN_MISSING_BYTES: u64 = 4 << 20;
+/// What an empty log occupies, with its prepared segments.
+const KEPT_LOG_BYTES: u64 = 16 << 20;
 /// A snapshot is taken if it frees this part of the disk, divided among the replicas.
 const WORTHWHILE_PART: u64 = 64;
 const MIN_WORTHWHILE_BYTES: u64 = 1 << 20;
@@ -52,6 +54,7 @@ pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard_server::Resu
 
 async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, published: watch::Sender<Stage>) {
     let (mut order, mut churn, mut refused) = (ReclaimOrder::default(), 0, (0, 0));
+    let mut last_log_bytes = 0;
     let (storage, shards) = (&disk.stores.storage, &disk.member.shards);
     loop {
         uptime::pause(INTERVAL).await;
@@ -81,10 +84,24 @@ async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, publis
         };
         let needs_all = policy.report.is_behind || policy.reclaim == Reclaim::DeletedRows;
         let data = storage.reclaim(if needs_all { u64::MAX } else { shortfall.wanted() - kept });
-        let is_blocked = policy.has_low_peers()
-            && shards.all().iter().any(|(_, it)| !it.blocking_voters(&policy).is_empty());
-        shortfall.pending = data.pending_bytes;
-        if is_blocked && !policy.report.is_low {
+        let log = disk.stores.log.clone();
+        let log_bytes = match reported_spare_bytes(free) {
+            Some(_) if !storage.is_idle() || shortfall.missing() > 0 => {
+                blocking(move || Ok(log.disk_bytes())).await.unwrap_or(0)
+            }
+            _ => last_log_bytes,
+        };
+        last_log_bytes = log_bytes;
+        let log_garbage = log_bytes.saturating_sub(KEPT_LOG_BYTES);
+        shortfall.pending = data.pending_bytes + log_garbage;
+        let spare = free.saturating_add(data.dead_bytes + log_garbage).saturating_sub(kept);
+        let peers = exchange_spare_bytes(disk, spare);
+        let mut short = policy.low_nodes();
+        short.remove(&disk.member.node);
+        short.extend((shortfall.missing() > 0).then_some(disk.member.node));
+        short.extend(peers.into_iter().filter(|(_, spare)| *spare < refused.0).map(|(node, _)| node));
+        let dependent = if short.is_empty() { Vec::new() } else { dependent_replicas(disk, &short) };
+        if !dependent.is_empty() && shortfall.missing() == 0 {
             shortfall.requested = Stage::History;
         } else if data.is_postponed || policy.report.is_behind || data.dead_bytes > free.saturating_sub(kept)
         {
@@ -95,11 +112,10 @@ async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, publis
             tracing::debug!(?stage, ?shortfall, ?data, "reclaiming disk space");
             published.send_replace(stage);
         }
-        let dependent = if stage >= Stage::Chunks || lacks_bytes {
-            dependent_replicas(disk, &policy, &shortfall)
-        } else {
-            Vec::new()
-        };
+        if stage >= Stage::Log && shortfall.missing() > 0 {
+            let log = disk.stores.log.clone();
+            let _ = tokio::task::spawn_blocking(move || log.shrink()).await;
+        }
         if stage >= Stage::Chunks {
             dependent.iter().for_each(|running| running.object.remove_replaced_files());
         }
@@ -115,22 +131,27 @@ async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, publis
     }
 }
 
-/// Returns the serving replicas whose partitions cannot accept writes without more space, on this node or another.
-fn dependent_replicas(
-    disk: &LocalDisk,
-    policy: &DiskPolicy,
-    shortfall: &Shortfall,
-) -> Vec<Arc<RunningReplica>> {
+/// Reports this node's spare bytes, and returns those of the others.
+fn exchange_spare_bytes(disk: &LocalDisk, bytes: u64) -> BTreeMap<NodeId, u64> {
+    disk.member.liveness.update(|own| own.spare_bytes = reported_spare_bytes(bytes));
+    let statuses = disk.member.liveness.statuses();
+    let others = statuses.valid().filter(|(node, _)| *node != disk.member.node);
+    let peers: BTreeMap<_, _> =
+        others.filter_map(|(node, status)| Some((node, status.spare_bytes?))).collect();
+    disk.budget.uploads().set_peers(peers.clone());
+    peers
+}
+
+/// Returns the serving replicas whose partitions cannot accept writes without more space on the `short` nodes.
+fn dependent_replicas(disk: &LocalDisk, short: &BTreeSet<NodeId>) -> Vec<Arc<RunningReplica>> {
     let is_dependent = |running: &Arc<RunningReplica>| {
         let status = running.replica.state.status().borrow().clone();
         let voters: Vec<_> = status.voters.iter().map(|(_, node)| *node).collect();
-        let needs_this_disk = match running.replica.raft {
-            Some(_) => status.role == Role::Serving && !policy.has_majority_elsewhere(&voters),
+        let is_short = match running.replica.raft {
+            Some(_) => status.role == Role::Serving && needs_short_disks(&voters, short),
             // Its history is its own.
-            None => true,
+            None => short.contains(&disk.member.node),
         };
-        let is_short =
-            shortfall.missing() > 0 && needs_this_disk || !running.blocking_voters(policy).is_empty();
         is_short && !running.limits.borrow().is_volatile
     };
     disk.member.shards.all().into_iter().map(|(_, running)| running).filter(is_dependent).collect()
@@ -138,18 +159,21 @@ fn dependent_replicas(
 
 async fn limit_history(disk: &LocalDisk, replicas: Vec<Arc<RunningReplica>>, shortfall: &Shortfall) {
     let size = |running: Arc<RunningReplica>| {
-        Some((running.group, running.replica.state.view().history_bytes().ok()?))
+        let view = running.replica.state.view();
+        let own = view.history_own_bytes().ok().filter(|own| *own > MIN_HISTORY_BYTES)?;
+        Some((running.group, view.history_bytes().ok()?, own))
     };
-    let sizes = blocking(move || Ok(replicas.into_iter().filter_map(size).collect())).await;
-    let (sizes, mut limits): (BTreeMap<GroupId, u64>, _) =
-        (sizes.unwrap_or_default(), disk.member.shards.history_limits());
-    let all = sizes.values().sum();
+    let sizes: Vec<_> =
+        blocking(move || Ok(replicas.into_iter().filter_map(size).collect())).await.unwrap_or_default();
+    let (all, mut limits) = (sizes.iter().map(|(.., own)| own).sum(), disk.member.shards.history_limits());
     let (needed, wanted) = match shortfall.missing() {
         // Other nodes do not report how much they lack.
         0 => (0, all / 4),
         missing => (shortfall.needed.saturating_sub(shortfall.free), missing),
     };
-    for (group, bytes) in sizes {
+    // Writes are still refused after a cut. The space is then in the newest changes, which deleted the values.
+    let wanted = if needed > 0 && !limits.is_empty() { wanted.max(all / 2) } else { wanted };
+    for (group, bytes, _) in sizes {
         let is_shrinking =
             limits.get(&group).is_some_and(|limit| bytes > limit + limit / 4 + MIN_HISTORY_BYTES);
         if let Some(limit) = history_limit(bytes, all, needed, wanted).filter(|_| !is_shrinking) {

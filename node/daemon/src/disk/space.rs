@@ -85,7 +85,8 @@ fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
     disk.budget.set_room(policy.client_bytes, &reason);
     disk.raft_router.apply_disk_policy(policy);
     disk.mst_router.room().allow(policy.allowance.clone());
-    disk.budget.set_spare_bytes(measured.free().minus(measured.kept()).bytes);
+    let [spare, most] = [measured.free(), measured.total].map(|space| space.minus(measured.kept()).bytes);
+    disk.budget.uploads().set_own(spare, most);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&disk.member.records()) < BOUNDED_COMMANDS {

@@ -2,7 +2,7 @@
 //!
 //! Log replication cannot do this: the deletes that would free space come after the values that do not fit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ use crate::member::table::RunningReplica;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Ratio of pause time to round time. A round may rewrite data, and rounds may be unsuccessful for days.
 const SHARE: u32 = 10;
+/// The least time between two compactions for the same lagging follower. The files may stay larger than their rows.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Whether a snapshot fits on a follower's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +33,7 @@ enum Fit {
 
 /// Monitors the followers of the shards that this node serves, until the node stops.
 pub(crate) async fn follow(disk: Arc<LocalDisk>) {
-    let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
+    let (mut pause, mut known, mut compacted) = (INTERVAL, BTreeSet::new(), BTreeMap::new());
     while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
         let mut full_followers = BTreeSet::new();
@@ -47,11 +49,18 @@ pub(crate) async fn follow(disk: Arc<LocalDisk>) {
                 full_followers.extend((fit != Fit::Whole).then_some((group, node)));
                 // A follower that has just fallen behind often recovers on its own once its node has
                 // reclaimed space.
-                if before.contains(&(group, node)) {
+                let is_lasting = before.contains(&(group, node));
+                let mut may_compact = || {
+                    let is_due = compacted.get(&group).is_none_or(|last| begun > *last + COMPACTION_INTERVAL);
+                    compacted.extend(is_due.then_some((group, begun)));
+                    is_due
+                };
+                if is_lasting && (fit != Fit::WithoutDeadData || may_compact()) {
                     disk.member.stop.run_until_cancelled(recover_follower(&running, node, fit)).await;
                 }
             }
         }
+        compacted.retain(|group, _| known.iter().any(|(lagging, _)| lagging == group));
         disk.raft_router.room().set_without_room(full_followers);
         pause = INTERVAL.max(begun.elapsed() * SHARE);
     }
@@ -102,7 +111,7 @@ fn fit(file_bytes: u64, row_bytes: u64, free_bytes: u64) -> Fit {
     };
     if sent(file_bytes) <= free_bytes {
         Fit::Whole
-    } else if row_bytes < file_bytes - file_bytes / 4 && sent(row_bytes) <= free_bytes {
+    } else if sent(row_bytes) <= free_bytes {
         Fit::WithoutDeadData
     } else {
         Fit::TooLarge
@@ -117,5 +126,6 @@ mod tests {
     fn the_leader_compacts_only_where_that_helps() {
         let fits = [49, 50, 149, 150].map(|mib| fit(300 << 20, 100 << 20, mib << 20));
         assert_eq!(fits, [Fit::TooLarge, Fit::WithoutDeadData, Fit::WithoutDeadData, Fit::Whole]);
+        assert_eq!(fit(110 << 20, 100 << 20, 52 << 20), Fit::WithoutDeadData);
     }
 }

@@ -25,6 +25,9 @@ pub struct NodeStatus {
     pub low: bool,
     /// `None` while its replicas accept everything that is sent to them.
     pub behind: Option<Behind>,
+    /// About how much it can store once it has removed its garbage. `None` if any file fits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spare_bytes: Option<u64>,
     /// Whether its disk hangs.
     pub(crate) stalled: bool,
     /// The `mst` and `eventual` replicas that wait for a repair.

@@ -128,11 +128,6 @@ impl DiskPolicy {
         voters.iter().copied().filter(|voter| self.low_peers.contains(voter)).collect()
     }
 
-    /// Returns whether a group with these voters can accept writes without this node's disk.
-    pub fn has_majority_elsewhere(&self, voters: &[NodeId]) -> bool {
-        is_majority(voters.iter().copied(), |voter| self.allowance.others_with_room.contains(&voter))
-    }
-
     /// Writes the report into the node's status. `groups` are those that lag for lack of space.
     pub fn describe(&self, groups: BTreeSet<GroupId>, status: &mut NodeStatus) {
         let behind = Behind { groups, snapshot_bytes: self.allowance.snapshot_bytes };

@@ -1,6 +1,14 @@
 //! The order in which a node frees disk space. Each round goes one stage further only if the earlier ones are not enough.
 //! Counts rounds, and reads no clock.
 
+use std::collections::BTreeSet;
+
+use odgm_shard_protocol::object::NodeId;
+
+use super::disk_budget::is_majority;
+
+/// More than the largest file.
+const AMPLE_BYTES: u64 = 32 << 30;
 /// The number of rounds of writes at the current rate for which space is freed in advance, and the most of the disk that
 /// this may be. The first is for what costs users nothing.
 const HARMLESS_LEAD: (u64, u64) = (30, 8);
@@ -107,8 +115,20 @@ impl ReclaimOrder {
     }
 }
 
-/// Returns the new limit of a history of `own` bytes, if it is lowered. All histories that can help, `all` bytes together,
-/// lose the same share. None is lost if even all of it is less than the `needed` bytes, without which writes are refused
+/// Returns whether the `short` disks leave a Raft group without a majority. An absent node does not count, because it may
+/// return with space.
+pub fn needs_short_disks(voters: &[NodeId], short: &BTreeSet<NodeId>) -> bool {
+    !is_majority(voters.iter().copied(), |voter| !short.contains(&voter))
+}
+
+/// Rounds the spare bytes of a disk up, so that its report seldom changes. Returns `None` if any file fits.
+pub fn reported_spare_bytes(bytes: u64) -> Option<u64> {
+    (bytes < AMPLE_BYTES).then(|| bytes.next_multiple_of((bytes.next_power_of_two() / 16).max(1 << 20)))
+}
+
+/// Returns the new limit of a history of `own` bytes, if it is lowered. All histories that can help, which alone keep `all`
+/// bytes, lose the same share.
+/// None is lost if even all of it is less than the `needed` bytes, without which writes are refused
 /// anyway. `wanted` includes those, and the space for the next writes.
 pub fn history_limit(own: u64, all: u64, needed: u64, wanted: u64) -> Option<u64> {
     // A little more, so that the next write does not start another shortage.
@@ -137,6 +157,15 @@ mod tests {
         assert_eq!(stages(0, 8), all);
         assert_eq!(stages(10, STALLED_ROUNDS), all[..3]);
         assert_eq!(stages(10, STALLED_ROUNDS + 8), all);
+    }
+
+    #[test]
+    fn one_short_disk_of_three_is_not_needed() {
+        let voters = [1, 2, 3].map(NodeId);
+        assert_eq!(
+            [1, 2].map(|count| needs_short_disks(&voters, &voters[..count].iter().copied().collect())),
+            [false, true]
+        );
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::quota::Quota;
 use super::retention::Retention;
 use super::serving::ServingPartitions;
 use super::traffic::{Stopwatch, Traffic};
+use super::upload_space::UploadSpace;
 use crate::cluster::capture::CapturedNames;
 use crate::state::{Mode, Share};
 
@@ -121,9 +122,9 @@ pub struct Budget {
     disk_bytes: AtomicU64,
     /// Whether a command was rejected for lack of disk space.
     lacked: AtomicBool,
-    /// The free space beyond the reserve, and the most that a rejected value and a rejected upload have asked for.
-    spare_bytes: AtomicU64,
-    refused_bytes: [AtomicU64; 2],
+    /// The most that such a command has asked for.
+    refused_bytes: AtomicU64,
+    uploads: Mutex<UploadSpace>,
     /// Whether the history is being trimmed to free disk space.
     pub(super) trims_history: AtomicBool,
     /// The reason reported for a rejected command.
@@ -147,7 +148,7 @@ impl Budget {
             open: Arc::new(Semaphore::new(OPEN_STREAMS)),
             disk_bytes: AtomicU64::new(u64::MAX),
             lacked: AtomicBool::new(false),
-            spare_bytes: AtomicU64::new(u64::MAX),
+            uploads: Mutex::default(),
             refused_bytes: Default::default(),
             trims_history: AtomicBool::new(false),
             full: Mutex::new("".into()),
@@ -195,24 +196,14 @@ impl Budget {
         self.lacked.swap(false, Ordering::Relaxed)
     }
 
-    /// Sets the size of the largest upload that fits on the disk.
-    pub fn set_spare_bytes(&self, bytes: u64) {
-        self.spare_bytes.store(bytes, Ordering::Relaxed);
+    /// Returns the disk space for uploads.
+    pub fn uploads(&self) -> std::sync::MutexGuard<'_, UploadSpace> {
+        self.uploads.lock().unpoisoned()
     }
 
     /// Returns the sizes of the largest value and of the largest upload that were rejected since the last call.
     pub fn take_refused_bytes(&self) -> [u64; 2] {
-        self.refused_bytes.each_ref().map(|bytes| bytes.swap(0, Ordering::Relaxed))
-    }
-
-    /// Returns the spare bytes as the error if an upload does not fit.
-    pub(super) fn admit_upload(&self, bytes: u64) -> Result<(), u64> {
-        let spare = self.spare_bytes.load(Ordering::Relaxed);
-        if bytes > spare {
-            self.refused_bytes[1].fetch_max(bytes, Ordering::Relaxed);
-            return Err(spare);
-        }
-        Ok(())
+        [self.refused_bytes.swap(0, Ordering::Relaxed), std::mem::take(&mut self.uploads().refused)]
     }
 
     /// Returns the bytes of in-flight requests.
@@ -229,7 +220,7 @@ impl Budget {
         });
         taken.map(drop).map_err(|_| {
             self.lacked.store(true, Ordering::Relaxed);
-            self.refused_bytes[0].fetch_max(bytes, Ordering::Relaxed);
+            self.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
             self.full.lock().unpoisoned().clone()
         })
     }

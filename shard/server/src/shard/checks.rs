@@ -2,12 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::model::{ClaimEntry, CollectionRole};
+use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
-
-use odgm_shard_protocol::model::ClaimEntry;
-use odgm_shard_protocol::object::ObjectKey;
 
 use super::handler::RequestHandler;
 use super::quota::{is_large_put, is_renewal};
@@ -109,12 +107,13 @@ impl<R: Runtime> RequestHandler<R> {
             Some(reason) => Err(reason),
             None => self.budget.claim_disk_space(queue::size(command) as u64),
         };
-        match refused {
+        let outcome = match refused {
             Err(reason) if !self.renews_hold(&command.operation) => {
                 Err(Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
             }
             _ => Ok(()),
-        }
+        };
+        self.pace_upload(&command.operation, outcome)
     }
 
     /// Returns whether an operation renews a lock or a claim. Their values are small.

@@ -73,7 +73,7 @@ impl FileUse {
 
     pub(super) fn note_changes(&self, changes: &[Change]) {
         let mut files = self.lock();
-        for Change { key, kind, .. } in changes {
+        for Change { key, kind, revision, .. } in changes {
             files.damaged.remove(key);
             let value = if let ChangeKind::Put(value) = kind { Some(value) } else { None };
             let chunk = value.and_then(|_| chunk_hash(key));
@@ -88,6 +88,7 @@ impl FileUse {
             match (files.known.get_mut(&key.object), chunk) {
                 (Some(grace), Some(chunk)) => grace.note_upload(chunk),
                 (Some(grace), None) if key.entry.is_none() => {
+                    grace.downloads.note_commit(*revision);
                     let manifest = value.and_then(|value| Manifest::of(key, value));
                     grace.note_commit(&manifest.map(|manifest| manifest.chunks).unwrap_or_default());
                 }
@@ -121,7 +122,7 @@ impl FileUse {
         files.has_files = true;
         if let Some(grace) = files.known.get_mut(&key.object) {
             grace.note_read(chunk, started_at);
-            grace.read_at = Some(uptime());
+            grace.downloads.note_read(started_at, uptime());
         }
         started_at
     }

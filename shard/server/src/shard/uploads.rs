@@ -1,6 +1,6 @@
 //! Refuses an upload that cannot fit before it sends its chunks, and lets replaced versions give way to it.
 
-use odgm_shard_protocol::model::file::{CHUNK_ENCODING, UPLOAD_ENCODING, UPLOAD_REVISION};
+use odgm_shard_protocol::model::file::{CHUNK_ENCODING, FILE_ENCODING, UPLOAD_ENCODING, UPLOAD_REVISION};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::handler::RequestHandler;
@@ -20,6 +20,11 @@ impl<R: Runtime> RequestHandler<R> {
             return self.exceeded_share(value.size() as u64).map(drop);
         }
         if value.encoding != UPLOAD_ENCODING || *condition != Condition::Revision(UPLOAD_REVISION) {
+            // This only starts the removal of replaced versions. The put may fit anyway.
+            let has_quota = self.limits.borrow().quota.bytes.is_some();
+            if has_quota && !self.files.lock().known.is_empty() {
+                let _ = self.exceeded_share(value.size() as u64);
+            }
             return Ok(());
         }
         let bytes: Option<u64> = str::from_utf8(&value.payload).ok().and_then(|text| text.parse().ok());
@@ -34,13 +39,43 @@ impl<R: Runtime> RequestHandler<R> {
         if self.limits.borrow().is_volatile {
             return Ok(());
         }
-        self.budget.admit_upload(bytes.saturating_add(IN_FLIGHT_BYTES)).map_err(|spare| {
+        let voters = self.state.status().borrow().voters.iter().map(|(_, node)| *node).collect::<Vec<_>>();
+        let admitted = self.budget.uploads().admit(bytes.saturating_add(IN_FLIGHT_BYTES), &voters);
+        admitted.map_err(|(spare, may_fit)| {
             let spare = spare.saturating_sub(IN_FLIGHT_BYTES);
-            Refusal::new(
-                Code::ReadOnly,
-                format!("the disk is nearly full: an upload of {bytes} bytes does not fit into {spare}"),
-            )
+            let message =
+                format!("the disk is nearly full: an upload of {bytes} bytes does not fit into {spare}");
+            let refused = Refusal::new(Code::ReadOnly, message);
+            if may_fit { self.await_space(refused) } else { refused }
         })
+    }
+
+    /// Makes a part of an upload wait while space is reclaimed, instead of failing. `outcome` is its check of the disk.
+    pub(super) fn pace_upload(
+        &self,
+        operation: &Operation,
+        outcome: Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let Operation::Put { value, .. } = operation else { return outcome };
+        match (value.encoding.as_str(), outcome) {
+            (CHUNK_ENCODING, Ok(())) => {
+                self.budget.uploads().note_progress();
+                Ok(())
+            }
+            (CHUNK_ENCODING | FILE_ENCODING | UPLOAD_ENCODING, Err(refused)) => {
+                Err(self.await_space(refused))
+            }
+            (_, outcome) => outcome,
+        }
+    }
+
+    fn await_space(&self, refused: Refusal) -> Refusal {
+        self.files.hurry(R::uptime());
+        if self.budget.uploads().waits(R::uptime()) {
+            refusal::busy("disk space is being reclaimed")
+        } else {
+            refused
+        }
     }
 
     /// Returns the partition's share of the quota if `bytes` more exceed it, even without the replaced versions.

@@ -12,6 +12,8 @@ use odgm_shard_protocol::model::file::Sha256;
 pub(in crate::shard) const ROUNDS: u32 = 20;
 /// While space is short, a download holds its version for this long after each read.
 const DOWNLOAD_PAUSE: Duration = Duration::from_secs(20);
+/// The same for its last read before that version was replaced. Most such downloads are complete.
+const NEXT_READ: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Grace {
@@ -22,8 +24,39 @@ pub(in crate::shard) struct Grace {
     /// Whether a version was committed since, which has ended the upload that they may have belonged to.
     is_superseded: bool,
     rounds_left: u32,
-    /// The uptime at which a chunk was last read.
-    pub(super) read_at: Option<Duration>,
+    pub(in crate::shard) downloads: Downloads,
+}
+
+/// The downloads that hold replaced versions even while space is short. Times are uptimes.
+#[derive(Debug, Default, Clone, Copy)]
+pub(in crate::shard) struct Downloads {
+    /// The revision of the current manifest, or 0 if that is unknown.
+    revision: u64,
+    /// When the current version was last read.
+    read_at: Option<Duration>,
+    /// Until when the download of a replaced version may be running, and is known to be.
+    presumed_until: Duration,
+    running_until: Duration,
+}
+
+impl Downloads {
+    pub(super) fn note_read(&mut self, started_at: Option<u64>, uptime: Duration) {
+        if self.revision > 0 && started_at >= Some(self.revision) {
+            self.read_at = Some(uptime);
+        } else {
+            self.running_until = uptime + DOWNLOAD_PAUSE;
+        }
+    }
+
+    pub(super) fn note_commit(&mut self, revision: u64) {
+        self.revision = revision;
+        self.presumed_until = self.read_at.take().map_or(self.presumed_until, |read| read + NEXT_READ);
+    }
+
+    /// Returns whether a replaced version is about to be released, unless its download continues.
+    pub(in crate::shard) fn is_undecided(&self, uptime: Duration) -> bool {
+        uptime < self.presumed_until
+    }
 }
 
 /// Whether there may be unnamed chunks that are not marked.
@@ -103,13 +136,13 @@ impl Grace {
             revision,
             is_superseded: false,
             rounds_left,
-            read_at: self.read_at,
+            downloads: self.downloads,
         };
     }
 
     /// Returns whether there may be replaced chunks, and no download that needs them.
     pub(in crate::shard) fn may_hurry(&self, uptime: Duration) -> bool {
-        !self.is_idle() && self.read_at.is_none_or(|read| uptime >= read + DOWNLOAD_PAUSE)
+        !self.is_idle() && uptime >= self.downloads.presumed_until.max(self.downloads.running_until)
     }
 
     pub(in crate::shard) fn is_idle(&self) -> bool {

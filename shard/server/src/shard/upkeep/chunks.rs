@@ -20,6 +20,8 @@ use crate::shard::files::grace::{Grace, ROUNDS, Unmarked};
 use crate::shard::files::{FileUse, Search};
 use crate::state::Mode;
 
+/// The time between hurried rounds while a download may still be running.
+const UNDECIDED_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 /// Number of objects in a page of the search. A partition without a sign of files reads only the first page, once.
 const PAGE_OBJECTS: usize = 256;
 /// Number of chunks that one command deletes. Applying it may copy them, while other writes wait.
@@ -42,10 +44,15 @@ impl ChunkRemoval {
                 tracing::debug!(%error, "failed to search for files; retrying");
             }
             if is_hurried {
+                let is_final =
+                    !self.files.lock().known.values().any(|it| it.downloads.is_undecided(R::uptime()));
                 if let Err(error) = self.remove_replaced::<R>().await {
                     tracing::debug!(%error, "failed to remove replaced chunks; retrying");
                 }
-                self.files.lock().hurried_at = Some(R::uptime());
+                self.files.lock().hurried_at = is_final.then(R::uptime);
+                if !is_final {
+                    R::sleep(UNDECIDED_PAUSE).await;
+                }
                 // Requests during the round have asked for this one.
                 self.files.hurried.notified().now_or_never();
             }
