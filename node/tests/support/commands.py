@@ -43,6 +43,7 @@ COMMANDS = [
     (5, "import default previous.out", 0, ""),
     (5, "collection describe things", 0, "incarnation"),
     (5, "collection update things --file previous.out", 0, "things"),
+    (8, "collection apply things --file things.json", 0, "unchanged"),
     (5, "collection repartition things 2", 0, ""),
     (5, "collection create fleet --partitions 1 --capture fleet/**", 0, "fleet/**"),
     (5, "backup all.backup", 0, ""),

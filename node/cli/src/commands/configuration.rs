@@ -2,6 +2,7 @@
 
 use odgm_node_daemon::config::{ConfigErrors, Configuration, LoadedConfiguration, MemoryLimit};
 use odgm_node_daemon::http::{Tls, TokenFile};
+use odgm_shard_server::cluster::recovery::DEFAULT_REPLICAS;
 use serde_json::json;
 
 use super::arguments::Layers;
@@ -50,7 +51,12 @@ fn loaded(layers: &Layers) -> Result<Configuration, Failure> {
 
 /// Prints the effective configuration.
 pub(super) fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
-    let config = loaded(layers)?;
+    let mut config = loaded(layers)?;
+    // Programs read the initial count of the built-in collection. The text may become a file, and must not fix it.
+    if format == Format::Json && config.collections == Configuration::default().collections {
+        let initial = config.cluster.expected_nodes.min(DEFAULT_REPLICAS);
+        config.collections.iter_mut().for_each(|collection| collection.replicas = Some(initial));
+    }
     let printed = match format {
         Format::Text => output::raw(config.to_yaml().as_bytes()),
         Format::Json => output::line(json!(config).to_string()),

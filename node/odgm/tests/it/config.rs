@@ -33,7 +33,7 @@ fn the_documented_defaults_apply_without_any_layer() {
           health_interval: 10s
         raft:      { heartbeat: 100ms, election: 400ms..600ms }
         limits:    { value_bytes: 8MiB, inflight_bytes: 64MiB, rid_window: 60s, replicas_per_node: 4096 }
-        collections: [ { name: default, partitions: 4, replicas: 1, replication: raft } ]";
+        collections: [ { name: default, partitions: 4, replication: raft } ]";
     assert_eq!(load(documented, &[], &[]).unwrap().config, config);
     assert_eq!(config, Configuration::default());
 }

@@ -131,7 +131,7 @@ impl Plan {
         next.unapplied.clear();
         for (path, obstacle) in found {
             let obstacle =
-                obstacle.or((holds_captures && is_capture(path)).then_some(Obstacle::OtherCapture));
+                obstacle.or_else(|| (holds_captures && is_capture(path)).then_some(Obstacle::OtherCapture));
             let to = wanted.get(path);
             match obstacle {
                 None => after.set(path, to.clone()),

@@ -235,7 +235,10 @@ pub struct RestoreRecord {
 impl CollectionRecord {
     /// Returns the number of replicas of each partition, also while that still grows with the cluster.
     pub fn replicas(&self) -> u32 {
-        self.spec.replicas.or(self.shards.first().map(|shard| shard.replicas.len() as u32)).unwrap_or(1)
+        self.spec
+            .replicas
+            .or_else(|| self.shards.first().map(|shard| shard.replicas.len() as u32))
+            .unwrap_or(1)
     }
 
     /// Returns whether the captured keys are series.

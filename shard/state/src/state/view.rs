@@ -182,7 +182,7 @@ impl ObjectView {
     /// Returns what a key adds to the usage. Its record may lack the payload.
     pub fn key_bytes(&self, key: &ObjectKey, record: &Record) -> Result<u64> {
         let unread = if record.value.payload.is_empty() { read_summary(self.healthy()?, key)? } else { None };
-        Ok(usage::key_bytes(key, unread.map_or(record.value.size() as u64, |summary| summary.bytes)))
+        Ok(usage::key_bytes(key, unread.map_or_else(|| record.value.size() as u64, |summary| summary.bytes)))
     }
 
     fn read(

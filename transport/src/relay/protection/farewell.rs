@@ -50,7 +50,8 @@ impl Farewell {
         while let Some(batch) = Batch::take(&mut batches, format)? {
             let mut queries = BTreeSet::new();
             for body in batch.decode()? {
-                self.channel = self.channel.or(collect(body, &mut queries).map(|sn| (sn, batch.priority)));
+                let channel = collect(body, &mut queries).map(|sn| (sn, batch.priority));
+                self.channel = self.channel.or(channel);
             }
             self.fail(queries);
         }

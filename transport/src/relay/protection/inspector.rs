@@ -104,7 +104,7 @@ impl<'a> Inspector<'a> {
             }
             NetworkBody::Declare(declare) => {
                 let mut tokens = self.tokens.as_ref()?.lock().unpoisoned();
-                tokens.sent(declare, self.protection.lacks_tokens(), Instant::now()).map(messages)
+                tokens.sent(declare, self.protection.awaits_return(), Instant::now()).map(messages)
             }
             _ => None,
         }

@@ -96,7 +96,7 @@ impl Protection {
             .and_modify(|(_, returned)| *returned = Some(Instant::now()));
     }
 
-    /// Returns whether an awaited session may not have declared its tokens again. Later withdrawals have other causes.
+    /// Returns whether an awaited session may not have declared its tokens again.
     pub(super) fn lacks_tokens(&self) -> bool {
         let awaited = self.awaited.lock().unpoisoned();
         awaited.values().any(|(lost, returned)| {

@@ -64,6 +64,8 @@ pub(crate) enum Kind {
     SlowReaders,
     /// Routers connect, declare and withdraw keys, and leave.
     Routers,
+    /// A node restarts, and another is killed as soon as the status tolerates that.
+    TrustedStatus,
     /// Changes the number of partitions: to 16, to 2, and back to 4. Injected only if it is named, because the
     /// events of single partitions cannot be checked then.
     Repartition,

@@ -238,6 +238,13 @@ impl Grid {
         (0..NODES).filter(|node| !ready(node)).collect()
     }
 
+    /// Returns `health` from the status of each node, or null if it does not reply.
+    pub(crate) fn health(&self) -> Vec<serde_json::Value> {
+        let status =
+            |node: usize| tokio::task::block_in_place(|| self.nodes[node].status()).unwrap_or_default();
+        (0..NODES).map(|node| status(node)["health"].clone()).collect()
+    }
+
     /// Returns the reasons why nodes are not ready.
     pub(crate) fn reasons(&self) -> String {
         let reasons = |node: usize| {

@@ -91,6 +91,7 @@ impl Nemesis {
                 result = packets::drop_during(&self.grid.ports(hit), self.pass(WIRES)).await
             }
             Kind::SlowReaders => result = self.stall_readers(hit).await,
+            Kind::TrustedStatus => result = self.trust_status(hit).await,
             Kind::Routers => result = self.churn_routers().await,
             Kind::IdleSessions => result = self.connect_idle_clients().await,
         }
@@ -103,7 +104,7 @@ impl Nemesis {
     /// Returns the node that a fault strikes, or `usize::MAX` for all.
     fn choose(&mut self, kind: Kind, leader: usize) -> usize {
         match kind {
-            Kind::KillLeader | Kind::MixedTiming => leader,
+            Kind::KillLeader | Kind::MixedTiming | Kind::TrustedStatus => leader,
             Kind::KillAll
             | Kind::Delay
             | Kind::Loss

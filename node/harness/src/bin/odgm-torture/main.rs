@@ -7,6 +7,7 @@ mod damage;
 mod disk;
 mod fault;
 mod grid;
+mod health;
 mod idle_clients;
 mod inflict;
 mod lease_faults;

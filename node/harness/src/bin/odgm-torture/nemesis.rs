@@ -15,6 +15,8 @@ use crate::report::Gap;
 
 /// How long a healed cluster may take until every partition acknowledges writes again.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(120);
+/// After this long without an acknowledgement from a partition, no node may say `healthy`.
+pub(crate) const OUTAGE: Duration = Duration::from_secs(30);
 /// Polling interval during recovery.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -97,9 +99,13 @@ impl Nemesis {
     }
 
     /// Waits until these partitions have acknowledged an operation after `since`. Returns `false` on timeout.
-    async fn await_served(&self, since: Instant, partitions: &[u32]) -> bool {
+    pub(crate) async fn await_served(&self, since: Instant, partitions: &[u32]) -> bool {
         let start = Instant::now();
+        let mut check = Some(OUTAGE);
         while !self.shared.record.is_served_since(since, partitions) {
+            if check.take_if(|due| start.elapsed() > *due).is_some() {
+                self.check_unhealthy();
+            }
             if start.elapsed() > RECOVERY {
                 return false;
             }

@@ -69,7 +69,7 @@ impl Wildcard {
     /// Blocks on disk I/O.
     pub(super) fn next_page(&self, view: &ObjectView) -> Result<Page> {
         let (selection, mut page, mut bytes) = (self.capture.selection(&self.keys), Page::default(), 0);
-        for (count, row) in (1..).zip(view.list(&selection.clone().without_payloads(), self.after.as_ref())) {
+        for (count, row) in (1..).zip(view.list(&selection.without_payloads(), self.after.as_ref())) {
             let (key, record) = row?;
             bytes += record.value.size();
             if record.value.encoding != Value::NONE_ENCODING && self.matches(&key) {

@@ -73,8 +73,9 @@ impl Trees {
             return Ok(());
         }
         for run in &mut runs {
-            let successors =
-                |table: Table| replaced.get(&table.id()).map_or(vec![table], |(_, rest)| rest.clone());
+            let successors = |table: Table| {
+                replaced.get(&table.id()).map_or_else(|| vec![table], |(_, rest)| rest.clone())
+            };
             run.tables = run.tables.drain(..).flat_map(successors).collect();
         }
         if let Some(mut merged) = merged {
