@@ -22,7 +22,7 @@ use super::inspector::{Direction, Inspector, NodeTest};
 use super::key_ids::Renewal;
 use super::party::Party;
 use super::state::Protection;
-use super::tokens::HOLD_TIME;
+use super::tokens::GRACE_TIME;
 use crate::relay::copy::{self, LINGER};
 use crate::relay::stream::Stream;
 use crate::unpoisoned::Unpoisoned;
@@ -115,7 +115,7 @@ impl Connection<'_> {
     /// Delays a liveliness query while zenoh lacks the tokens of a connection that is being renewed.
     async fn await_tokens(&self) {
         let began = Instant::now();
-        while self.protection.lacks_tokens() && began.elapsed() < HOLD_TIME {
+        while self.protection.lacks_tokens() && began.elapsed() < GRACE_TIME {
             sleep(WAIT_INTERVAL).await;
         }
     }

@@ -10,7 +10,7 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 use super::budget::Budget;
 use super::gossip::Neighbor;
-use super::tokens::{HOLD_TIME, SETTLING_TIME};
+use super::tokens::{GRACE_TIME, HOLD_TIME, SETTLING_TIME};
 use crate::observer;
 use crate::options::{Mode, SessionOptions};
 use crate::unpoisoned::Unpoisoned;
@@ -106,7 +106,9 @@ impl Protection {
 
     pub(super) fn awaits_return(&self) -> bool {
         let mut awaited = self.awaited.lock().unpoisoned();
-        awaited.retain(|_, (lost, _)| lost.elapsed() < HOLD_TIME);
+        awaited.retain(|_, (lost, returned)| {
+            lost.elapsed() < HOLD_TIME && returned.is_none_or(|at| at.elapsed() < GRACE_TIME)
+        });
         !awaited.is_empty()
     }
 

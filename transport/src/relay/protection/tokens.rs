@@ -9,8 +9,10 @@ use zenoh_protocol::core::{ExprId, WireExpr};
 use zenoh_protocol::network::declare::TokenId;
 use zenoh_protocol::network::{Declare, DeclareBody, DeclareToken, Mapping, UndeclareToken, declare};
 
-/// The longest delay of a withdrawal.
-pub(super) const HOLD_TIME: Duration = Duration::from_secs(3);
+/// The longest delay of a withdrawal: zenoh's lease. A busy node takes seconds to replace a connection.
+pub(super) const HOLD_TIME: Duration = Duration::from_secs(10);
+/// How long withdrawals are still held once the connection is back, and the longest delay of a liveliness query.
+pub(super) const GRACE_TIME: Duration = Duration::from_secs(3);
 /// How long a new connection takes to declare its tokens. A router computes its routes after 100 ms.
 pub(super) const SETTLING_TIME: Duration = Duration::from_millis(400);
 
