@@ -45,8 +45,16 @@ async fn count_expired(
     let (mut keys, mut count) = (client.list(selected(name, "*".to_owned())), 0);
     while let Some(page) = keys.next_page().await? {
         for listed in page.objects {
-            let oldest = names.retention(&listed.key).and_then(|kept| SystemTime::now().checked_sub(kept));
-            let Some(stop) = oldest.map(ntp64).filter(|time| *time > 0).map(series::name) else { continue };
+            let oldest = names
+                .retention(&listed.key)
+                .and_then(|kept| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_sub(kept));
+            let Some(stop) = oldest
+                .map(|time| ntp64(SystemTime::UNIX_EPOCH + time))
+                .filter(|time| *time > 0)
+                .map(series::name)
+            else {
+                continue;
+            };
             let samples =
                 Selected { partition: Some(page.partition), ..selected(name, format!("{}/*", listed.key)) };
             count += client

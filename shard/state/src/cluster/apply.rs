@@ -119,7 +119,9 @@ impl Plan {
             if edited.contains(path) && !(merged.is_orphan(path) && current.is_orphan(path)) {
                 found.push((path, Obstacle::of(path, &current, wanted.get(path))));
             } else if next.unapplied.contains(path) {
-                found.push((path, Some(Obstacle::NotEdited)));
+                let deletes = Obstacle::of(path, &current, wanted.get(path))
+                    .filter(|it| matches!(it, Obstacle::Deletes(_)));
+                found.push((path, deletes.or(Some(Obstacle::NotEdited))));
             }
         }
         let is_capture = |path: &str| path.starts_with("capture[");
@@ -135,7 +137,11 @@ impl Plan {
             let to = wanted.get(path);
             match obstacle {
                 None => after.set(path, to.clone()),
-                Some(Obstacle::NotEdited) => drop(next.unapplied.insert(path.clone())),
+                // As an edit, it would override a command that goes further.
+                Some(Obstacle::NotEdited | Obstacle::Deletes(_)) => {
+                    settled.remove(path);
+                    next.unapplied.insert(path.clone());
+                }
                 // It stays an edit until a command makes the change.
                 Some(_) => {
                     settled.remove(path);

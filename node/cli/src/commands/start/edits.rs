@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Returns at once unless the configuration is a regular file.
 pub(super) async fn follow(node: &Node, layers: Layers) {
     let Some(file) = layers.config.clone().filter(|file| file.is_file()) else { return };
-    let read = async || tokio::fs::read(&file).await.ok();
+    // An empty file is the result of a failed write.
+    let read = async || tokio::fs::read(&file).await.ok().filter(|text| !text.trim_ascii().is_empty());
     let (mut applied, mut last) = (None, None);
     loop {
         let now = read().await;

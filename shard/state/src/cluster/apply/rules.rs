@@ -14,7 +14,7 @@ pub(super) enum Obstacle {
     Deletes(&'static str),
     /// The captures change together, so that a replaced one does not just stop.
     OtherCapture,
-    /// The file already differed when the cluster first saw it.
+    /// The file already differed when the cluster first saw it, or before a command.
     NotEdited,
     NoRule,
 }
@@ -23,7 +23,6 @@ impl Obstacle {
     pub(super) fn of(path: &str, current: &Fields, to: &Value) -> Option<Obstacle> {
         let from = current.get(path);
         let deletes = |does: bool, what| does.then_some(Obstacle::Deletes(what));
-        let exists = !current.is_orphan(path);
         match split(path).map_or(("", path), |(list, _, name)| (list, name)) {
             ("", "partitions") => Some(Obstacle::Repartition),
             ("", "name" | "replication" | "storage" | "partition_by") => Some(Obstacle::Fixed),
@@ -37,9 +36,11 @@ impl Obstacle {
                 let drops = current.paths().any(|path| path.ends_with("].drop_oldest"));
                 deletes(drops && (from.is_null() || is_lower(from, to, Size::bytes)), "samples")
             }
-            // A series that was removed could return with a shorter retention.
-            ("capture", "series") => deletes(to.is_null() || is_lower(from, to, Period::duration), "samples"),
-            ("capture", "drop_oldest") => deletes(exists && *to == true, "samples"),
+            // A new series takes the existing entries for samples, and a removed one could return as a new one.
+            ("capture", "series") => {
+                deletes(from.is_null() || to.is_null() || is_lower(from, to, Period::duration), "samples")
+            }
+            ("capture", "drop_oldest") => deletes(*to == true, "samples"),
             ("", "limits.value_bytes" | "limits.objects" | "limits.writes_per_second")
             | ("indexes", "name" | "path" | "entry")
             | ("capture", "keys" | "object_chunks" | "strip_prefix" | "ttl" | "every" | "ros_type") => None,
@@ -61,9 +62,7 @@ impl Obstacle {
             ),
             Obstacle::Deletes(what) => (format!("it can delete {what}"), update),
             Obstacle::OtherCapture => ("another change of the captures is not applied".into(), update),
-            Obstacle::NotEdited => {
-                ("the file already differed when the cluster first read it".into(), update)
-            }
+            Obstacle::NotEdited => ("the value of the collection may be newer".into(), update),
             Obstacle::NoRule => ("a file cannot change it".into(), update),
         };
         (reason, format!("{remedy}, or correct the file."))

@@ -124,7 +124,8 @@ fn every_field_takes_effect_or_names_its_command() {
                     "{it:?}"
                 );
                 changed.push(
-                    split(&it.field).map_or(it.field.clone(), |(list, _, name)| format!("{list}.{name}")),
+                    split(&it.field)
+                        .map_or_else(|| it.field.clone(), |(list, _, name)| format!("{list}.{name}")),
                 );
             }
         }
@@ -182,4 +183,13 @@ fn other_changes_are_stored_together_with_a_new_replica_count() {
     cluster.read(1, json!({"replicas": 2, "partitions": 8, "capture": [{"keys": "a/*"}]}));
     let record = cluster.record();
     assert_eq!((record.replicas(), record.spec.partitions, record.capture.len()), (2, 4, 1));
+}
+
+#[test]
+fn a_new_series_needs_a_command_and_a_blocked_edit_never_overrides_one() {
+    let mut cluster = Cluster::new(json!({}));
+    let file = json!({"events": {"retain": {"count": 500}}, "capture": [{"keys": "a/*", "series": "1d"}]});
+    assert!(cluster.read(1, file.clone()).changes.is_empty());
+    cluster.record().spec.events.retain.count = 100;
+    assert!(cluster.read(1, file).changes.is_empty());
 }
