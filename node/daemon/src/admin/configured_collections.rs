@@ -23,7 +23,7 @@ use crate::reports::report::Problem;
 /// How long to wait before the next attempt, and at least between two rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The attempts after which a failure is a problem, and the interval from then on.
-const PATIENT_ATTEMPTS: u32 = 12;
+const INITIAL_ATTEMPTS: u32 = 12;
 const SLOW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the refusal for a collection that the records lack. Clients retry while a configured one is being created.
@@ -57,8 +57,8 @@ pub(crate) async fn follow(admin: Arc<Admin>) {
             problems.iter().map(|it| it.message.clone()).chain(notes).chain(failures.clone()).collect();
         lines.difference(&logged).for_each(|line| tracing::warn!("{line}"));
         logged = lines;
-        attempts = if failures.is_empty() { 0 } else { PATIENT_ATTEMPTS.min(attempts + 1) };
-        let is_lasting = attempts == PATIENT_ATTEMPTS;
+        attempts = if failures.is_empty() { 0 } else { INITIAL_ATTEMPTS.min(attempts + 1) };
+        let is_lasting = attempts == INITIAL_ATTEMPTS;
         let lasting = failures.into_iter().filter(|_| is_lasting);
         problems.extend(lasting.map(|message| {
             Problem::warning(message, "Correct the file or the cause. The node keeps trying.")

@@ -6,7 +6,7 @@ use std::time::Duration;
 use odgm_shard_protocol::object::NodeId;
 
 /// How long uploads wait without any progress. All stages of reclaiming take less.
-const PATIENCE: Duration = Duration::from_secs(15);
+const MAX_WAIT: Duration = Duration::from_secs(15);
 /// A request after this pause belongs to a new attempt.
 const PAUSE: Duration = Duration::from_secs(5);
 
@@ -51,7 +51,7 @@ impl UploadSpace {
         let first =
             self.waiting.filter(|(_, last)| uptime < *last + PAUSE).map_or(uptime, |(first, _)| first);
         self.waiting = Some((first, uptime));
-        uptime < first + PATIENCE
+        uptime < first + MAX_WAIT
     }
 
     pub(super) fn note_progress(&mut self) {
