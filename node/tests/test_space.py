@@ -57,6 +57,11 @@ def holds(things: odgm.Collection, source: Path) -> bool:
     return copy.read_bytes() == source.read_bytes()
 
 
+def damage(file: Path, at: int) -> None:
+    content = file.read_bytes()
+    file.write_bytes(content[:at] + bytes(len(content[at:])))
+
+
 def moment() -> str:
     time.sleep(0.05)
     now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
@@ -139,6 +144,23 @@ def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: P
             small.run("cluster", "check")
             others[1].kill()
             assert things.get("tile199").value == last
+
+
+@pytest.mark.needs("root")
+def test_a_damaged_replica_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: Path) -> None:
+    *others, small = prepare_cluster(tmp_path, THINGS | {"replicas": 3, "events": {"enabled": False}})
+    with small_disk(small, 400) as disk, running([*others, small]), odgm.connect(others[0].endpoint) as grid:
+        values = {f"tile{number}": os.urandom(MIB // 2) for number in range(120)}
+        grid.collection("things").put_many(values)
+        small.run("cluster", "check")
+        small.stop()
+        damage(max(disk.glob("data/shards/1-*/data/*/keyspaces/*/tables/*"), key=os.path.getsize), at=-200)
+        fill(disk, 70)
+        with small:
+            until(lambda: "rebuilding it in place" in (small.directory / "log").read_text())
+            until(lambda: "rebuilt the replica" in (small.directory / "log").read_text() and small.is_ready())
+            small.run("cluster", "check")
+            assert not [file for node in others for file in node.directory.glob("data/shards/1-*/snapshots/*")]
 
 
 @pytest.mark.needs("root")

@@ -186,6 +186,11 @@ impl DiskMeasurement {
         left.checked_div(self.snapshot_copies).unwrap_or(u64::MAX)
     }
 
+    /// Returns how much of the space of a discarded replica is needed for the margin and for merges.
+    pub fn headroom_bytes(&self) -> u64 {
+        Margin::Client.space().minus(self.free()).plus(self.rewrite).bytes
+    }
+
     /// Returns the free space that values of this size need until they are merged.
     pub fn space_for_values(bytes: u64) -> u64 {
         bytes.saturating_mul(WRITE_COPIES)

@@ -65,7 +65,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         // A replica can also be rebuilt in its own space. The report counts bytes that are written twice.
         let replaceable =
             behind.iter().filter_map(|group| Some(disk.member.shards.get(*group)?.data.size_bytes())).min();
-        let in_place = replaceable.unwrap_or(0).saturating_sub(measured.rewrite.bytes) / 2;
+        let in_place = replaceable.unwrap_or(0).saturating_sub(measured.headroom_bytes()) / 2;
         disk.member.liveness.update(|own| {
             policy.describe(behind, own);
             own.behind
@@ -84,6 +84,7 @@ fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
     let reason = format!("the disk of node {} is nearly full, {measured}", disk.member.config.node.name);
     disk.budget.set_room(policy.client_bytes, &reason);
     disk.raft_router.apply_disk_policy(policy);
+    disk.raft_router.room().set_headroom(measured.headroom_bytes());
     disk.mst_router.room().allow(policy.allowance.clone());
     let [spare, most] = [measured.free(), measured.total].map(|space| space.minus(measured.kept()).bytes);
     disk.budget.uploads().set_own(spare, most);

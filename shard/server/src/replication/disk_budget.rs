@@ -41,6 +41,8 @@ struct State {
     reserved_bytes: u64,
     /// Bytes of values that were accepted and are not applied yet.
     unapplied_bytes: u64,
+    /// The part of a discarded replica's space that its successor must leave free to follow the log.
+    headroom_bytes: u64,
     behind: BTreeSet<GroupId>,
     /// The uptimes of the first and the last offer of a snapshot that fits only in place of the replica.
     cramped: BTreeMap<GroupId, (Duration, Duration)>,
@@ -67,6 +69,17 @@ impl Room {
         let mut state = self.lock();
         let value_bytes = allowance.value_bytes.saturating_sub(state.unapplied_bytes);
         state.allowance = Allowance { value_bytes, ..allowance };
+    }
+
+    /// Sets the space that a replica which is rebuilt in place must leave free.
+    pub fn set_headroom(&self, bytes: u64) {
+        self.lock().headroom_bytes = bytes;
+    }
+
+    /// Returns the stored bytes of further snapshots that fit.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let state = self.lock();
+        state.allowance.snapshot_bytes.saturating_sub(state.reserved_bytes)
     }
 
     /// Returns the groups whose local replica lags because the latest entries or snapshot did not fit.
@@ -132,7 +145,8 @@ impl Room {
         state.behind.insert(group);
         let free = state.allowance.snapshot_bytes.saturating_mul(2);
         let earlier = state.cramped.remove(&group).filter(|(_, last)| uptime < *last + CRAMPED_TIME);
-        if free < needed_bytes && needed_bytes - free <= own_bytes && group != GroupId::SYSTEM {
+        let gained = own_bytes.saturating_sub(state.headroom_bytes);
+        if free < needed_bytes && needed_bytes - free <= gained && group != GroupId::SYSTEM {
             state.cramped.insert(group, (earlier.map_or(uptime, |(first, _)| first), uptime));
         }
     }
@@ -191,6 +205,18 @@ mod tests {
         assert!(room.reserve(5).is_none() && room.reserve(u64::MAX).is_none());
         drop(first);
         assert!(room.reserve(10).is_some());
+    }
+
+    #[test]
+    fn a_replica_is_given_up_only_if_its_successor_can_follow_the_log() {
+        let is_cramped = |headroom| {
+            let room = Room::default();
+            room.allow(Allowance { snapshot_bytes: 10, ..Allowance::default() });
+            room.set_headroom(headroom);
+            (0..3).for_each(|offer| room.lacks_space_for_snapshot(GroupId(1), 100, 100, CRAMPED_TIME / 2 * offer));
+            room.is_cramped(GroupId(1), CRAMPED_TIME)
+        };
+        assert_eq!([20, 21].map(is_cramped), [true, false]);
     }
 
     #[test]

@@ -47,6 +47,12 @@ pub(super) struct Source {
     pub(super) serves: bool,
     pub(super) applied: Option<u64>,
     pub(super) voters: Vec<(ReplicaId, NodeId)>,
+    /// The size of its data, if a leader can send that without writing a file.
+    #[serde(default)]
+    pub(super) streamed_bytes: u64,
+    /// Whether its disk has no space for such a file.
+    #[serde(default)]
+    pub(super) lacks_space: bool,
 }
 
 /// The next step of a repair.
@@ -83,6 +89,15 @@ pub(super) fn next(kind: Replication, condition: Condition, sources: &[Source], 
     }
 }
 
+/// Returns the leader from which a Raft replica is rebuilt in place, if a refill from `source` does not fit on both
+/// disks and a majority is sound without the replica. `free_bytes` is this node's budget for snapshots. Without any, the
+/// new copy would not fit either.
+pub(super) fn instead_of_refill(source: ReplicaRecord, sources: &[Source], free_bytes: u64) -> Option<ReplicaRecord> {
+    let Repair::Discard(leader) = next(Replication::Raft, Condition::Lost, sources, 0) else { return None };
+    let source = sources.iter().find(|other| other.record == source)?;
+    (free_bytes > 0 && (source.lacks_space || source.streamed_bytes > free_bytes)).then_some(leader)
+}
+
 #[cfg(test)]
 mod tests {
     use super::Condition::{Damaged, Lost, Quarantined};
@@ -100,15 +115,27 @@ mod tests {
         leader: u64,
         attempt: u32,
     ) -> Option<Repair> {
+        Some(next(kind, condition, &sources(sound, leader), attempt)).filter(|next| !matches!(next, Repair::Wait(_)))
+    }
+
+    fn sources(sound: &[u64], leader: u64) -> Vec<Source> {
         let voters: Vec<_> = (1..=3).map(|id| (ReplicaId(id), NodeId(id))).collect();
         let source = |id: &u64| Source {
             record: record(*id),
             serves: *id == leader,
             applied: Some(9),
             voters: voters.clone(),
+            streamed_bytes: 100,
+            lacks_space: false,
         };
-        Some(next(kind, condition, &Vec::from_iter(sound.iter().map(source)), attempt))
-            .filter(|next| !matches!(next, Repair::Wait(_)))
+        sound.iter().map(source).collect()
+    }
+
+    #[test]
+    fn a_refill_that_does_not_fit_is_done_in_place_only_beside_a_sound_majority() {
+        let decide = |sound, free_bytes| instead_of_refill(record(2), &sources(sound, 2), free_bytes);
+        assert_eq!([0, 99, 100].map(|free_bytes| decide(&[2, 3], free_bytes)), [None, Some(record(2)), None]);
+        assert_eq!(decide(&[2], 99), None);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
-use super::condition::{Condition, Repair, Source, next};
+use super::condition::{Condition, Repair, Source, instead_of_refill, next};
 use super::host::{Assigned, Disposal, Readable};
 use super::messages::{Message, Reply};
 use super::supervisor::Supervisor;
@@ -97,11 +97,14 @@ impl<R: Runtime> Supervisor<R> {
         let (claim, condition) = (self.claim(group), self.condition(group));
         attempts.due = R::uptime() + FIRST_PAUSE;
         if claim.is_some() && self.is_cramped(group) {
-            if let Repair::Discard(source) = next(assigned.kind, Condition::Lost, &sources, 0)
-                && let Err(error) = Box::pin(self.make_space(assigned, source)).await
-            {
-                tracing::warn!(%group, %error, "failed to rebuild the replica in place; retrying");
-                attempts.due = R::uptime() + LONGEST_PAUSE;
+            if let Repair::Discard(leader) = next(assigned.kind, Condition::Lost, &sources, 0) {
+                match Box::pin(self.make_space(assigned, leader)).await {
+                    Ok(()) => counter!("odgm_replica_rebuilds_total").increment(1),
+                    Err(error) => {
+                        tracing::warn!(%group, %error, "failed to rebuild the replica in place; retrying");
+                        attempts.due = R::uptime() + LONGEST_PAUSE;
+                    }
+                }
             }
             drop(claim);
             self.host.resume(group);
@@ -114,7 +117,10 @@ impl<R: Runtime> Supervisor<R> {
             Box::pin(self.step_down(group, &sources)).await;
         }
         let rebuilding: BoxFuture<'_, _> = match next(assigned.kind, condition, &sources, attempts.count) {
-            Repair::Refill(source) => Box::pin(self.refill(assigned, source)),
+            Repair::Refill(source) => match instead_of_refill(source, &sources, self.raft_router.room().snapshot_bytes()) {
+                Some(leader) => Box::pin(self.make_space(assigned, leader)),
+                None => Box::pin(self.refill(assigned, source)),
+            },
             Repair::Discard(heir) => Box::pin(self.give_up(assigned, heir)),
             Repair::Wait(reason) => {
                 if std::mem::replace(&mut attempts.logged, reason.to_owned()) != reason {
@@ -147,24 +153,23 @@ impl<R: Runtime> Supervisor<R> {
             && matches!(self.condition(group), Condition::Sound | Condition::Incomplete)
     }
 
-    /// Deletes a lagging replica, once the leader has read all of its own snapshot and a majority is sound without it.
+    /// Deletes a lagging or damaged replica, once the leader has read all of its own snapshot and a majority is sound without it.
     /// It starts again as [`Condition::Restored`].
     async fn make_space(&self, Assigned { group, kind, .. }: Assigned, leader: ReplicaRecord) -> Result<()> {
         let verified = self.read_by(leader, Message::Verify { group, id: R::random() }).await?;
         // That takes a while.
         let repair = next(kind, Condition::Lost, &self.sources(group).await, 0);
-        if verified != Reply::Done || repair != Repair::Discard(leader) || !self.is_cramped(group) {
+        let is_needed = self.is_cramped(group) || self.condition(group).needs_source();
+        if verified != Reply::Done || repair != Repair::Discard(leader) || !is_needed {
             return Err(Error::Unavailable(
                 "the other replicas are not verified to have the data".to_owned(),
             ));
         }
-        tracing::warn!(%group, "the disk cannot hold a snapshot beside the lagging replica; rebuilding it in place");
+        tracing::warn!(%group, "there is no space for a snapshot beside the replica; rebuilding it in place");
         self.close_under_leader(group).await?;
         self.raft_router.room().forget_cramped(group);
         self.volume.set_discarded(group);
-        self.remove(group, Disposal::Delete).await?;
-        counter!("odgm_replica_rebuilds_total").increment(1);
-        Ok(())
+        self.remove(group, Disposal::Delete).await
     }
 
     /// Closes a Raft replica, and fails unless the others have a leader without it.

@@ -49,7 +49,18 @@ impl<R: Runtime> RaftShard<R> {
     /// Reads all of the current snapshot, and fails if any of it is damaged.
     pub(crate) fn verify_snapshot(&self) -> BoxFuture<'static, Result<()>> {
         let snapshots = self.state.snapshots.clone();
-        Box::pin(async move { Ok(R::blocking(move || snapshots.verify()).await?) })
+        let first = snapshots.current().is_none().then(|| self.snapshot());
+        Box::pin(async move {
+            if let Some(first) = first {
+                first.await?;
+            }
+            Ok(R::blocking(move || snapshots.verify()).await?)
+        })
+    }
+
+    /// Returns the size of the data if it is sent as the files of a checkpoint, and otherwise 0.
+    pub(crate) fn streamed_bytes(&self) -> u64 {
+        self.state.snapshots.data_bytes().filter(|bytes| *bytes >= super::snapshot::MIN_STREAMED_BYTES).unwrap_or(0)
     }
 
     /// Takes snapshots sooner while the data is small. This suits data that is never overwritten, of which the log
