@@ -129,6 +129,16 @@ pub fn first_deadline(view: &dyn DataView) -> Result<Option<u64>> {
     Ok(expired(view, u64::MAX, 1)?.first().map(|first| first.deadline_unix_ms))
 }
 
+/// Returns the key to which a row of this module refers.
+#[must_use]
+pub fn subject(row: &[u8]) -> Option<&[u8]> {
+    match *row.first()? {
+        QUEUE_PREFIX => row.get(QUEUE_BYTES..),
+        DEADLINE_PREFIX => row.get(2..),
+        _ => None,
+    }
+}
+
 fn parse(key: &Bytes) -> Result<Expired> {
     let parsed = || {
         let deadline = u64::from_be_bytes(key.get(1..9)?.try_into().ok()?);

@@ -319,6 +319,13 @@ fn row_key(id: u32, value: &IndexValue, key: &[u8]) -> Bytes {
     [&index_prefix(id)[..], value.as_bytes(), key].concat().into()
 }
 
+/// Returns the index and the key to which a row refers.
+#[must_use]
+pub fn subject(row: &Bytes) -> Option<(u32, Bytes)> {
+    let id = row.strip_prefix(&[ROW_PREFIX])?.first_chunk()?;
+    Some((u32::from_be_bytes(*id), parse(row).ok()?.key))
+}
+
 fn parse(row: &Bytes) -> Result<Hit> {
     let value = row.get(5..).and_then(IndexValue::end_in).map(|end| 5 + end);
     let end = value.ok_or_else(|| refused("row", &format!("{} is damaged", row.escape_ascii())))?;

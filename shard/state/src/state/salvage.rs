@@ -1,7 +1,9 @@
 //! Makes a partition consistent again after a salvage has lost some of its rows.
 //!
-//! The values are the truth. Heads, deadlines and the usage are derived from them again, and the indexes and the work
-//! queue are built again when the replica runs. The history and the waiters for locks are dropped.
+//! The values are the truth. Heads, deadlines, indexes and the usage are corrected to match them, and the next claim
+//! completes the work queue. The history and the waiters for locks are dropped.
+
+mod derived;
 
 use std::ops::Bound::Unbounded;
 
@@ -9,6 +11,8 @@ use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Keyspace};
 use odgm_storage::salvage::{BulkWriter, Hole};
 
+use self::derived::Derived;
+use super::coordination::{Coordination, Queue};
 use super::counters::{Bounds, Counters, read_counters, write_counters};
 use super::deletion::{self, Deletion};
 use super::index::{Progress, read_settings};
@@ -18,9 +22,9 @@ use super::requests::Requests;
 use super::{Usage, expiry, usage};
 use crate::Result;
 
-/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values, and the items of a divergent
-/// replica.
-const KEPT: &[u8] = b"rmw";
+/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values, and
+/// the items and tombstones of a divergent replica.
+const KEPT: &[u8] = b"rwmt";
 /// The same for the remembered outcomes.
 const OUTCOMES: &[u8] = b"pq";
 
@@ -39,12 +43,25 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
     let mut counters = read_counters(view)?;
     let lacks_counters = lacks_counters(view, holes)?;
     let keeps_outcomes = !lacks_counters && Requests::load(view, &counters).is_ok();
+    let mut settings = read_settings(view)?;
+    settings.indexes.retain(|index| !matches!(index.progress, Progress::Dropping(_)));
+    for index in settings.indexes.iter_mut().filter(|index| index.progress != Progress::Ready) {
+        index.progress = Progress::Building(None);
+    }
+    settings.numbers = if counters.upgraded.is_some() { Numbers::Exact } else { Numbers::Approximate };
+    let has_queue = Coordination::read(view)?.queue != Queue::Unused;
+    let derived = Derived { view, settings: &settings, has_queue };
+    rebuild_objects(derived, &mut writer, &mut counters)?;
+    writer.finish()?;
+    let (rebuilt, mut writer) = (data.view(), BulkWriter::new(data));
+    let derived = Derived { view: &*rebuilt, ..derived };
     for keyspace in [Keyspace::Index, Keyspace::History, Keyspace::Meta] {
         for row in view.scan_starts(keyspace, Unbounded, Unbounded, Direction::Forward) {
             let (key, _) = row?;
             let is_kept = match keyspace {
+                Keyspace::Index if OUTCOMES.contains(&key[0]) => keeps_outcomes,
                 Keyspace::Index if key == expiry::STEPS_ROW => true,
-                Keyspace::Index => KEPT.contains(&key[0]) || (keeps_outcomes && OUTCOMES.contains(&key[0])),
+                Keyspace::Index => KEPT.contains(&key[0]) || derived.has(&key)?,
                 Keyspace::Meta if key == layout::PAST => counters.upgraded.is_some(),
                 Keyspace::Meta => !key.starts_with(b"block/") && !key.starts_with(b"deletion/"),
                 _ => false,
@@ -54,7 +71,6 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
             }
         }
     }
-    rebuild_objects(view, &mut writer, &mut counters)?;
     if !keeps_outcomes {
         counters.requests_start = counters.requests_end;
     }
@@ -63,11 +79,10 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
     counters.history = Bounds::empty_after(&counters);
     counters.history.past.take_if(|_| counters.upgraded.is_none());
     counters.limits.iter_mut().for_each(|limits| limits.deletions = 0);
-    let mut settings = read_settings(view)?;
-    settings.indexes.retain(|index| !matches!(index.progress, Progress::Dropping(_)));
-    settings.indexes.iter_mut().for_each(|index| index.progress = Progress::Building(None));
-    settings.numbers = if counters.upgraded.is_some() { Numbers::Exact } else { Numbers::Approximate };
     writer.add(|batch| {
+        if has_queue {
+            Coordination { queue: Queue::Building, ..Coordination::default() }.write(batch);
+        }
         write_counters(batch, &Counters::default(), &counters);
         batch.put(Keyspace::Meta, layout::SETTINGS, settings.encode());
         usage::write(batch, counters.revision, counters.usage);
@@ -75,9 +90,10 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
     Ok(writer.finish()?)
 }
 
-fn rebuild_objects(view: &dyn DataView, writer: &mut BulkWriter<'_>, counters: &mut Counters) -> Result<()> {
+fn rebuild_objects(derived: Derived<'_>, writer: &mut BulkWriter<'_>, counters: &mut Counters) -> Result<()> {
+    let view = derived.view;
     counters.usage = Usage::default();
-    let mut current: Option<Object> = None;
+    let mut current: Option<Object<'_>> = None;
     for row in view.scan(Keyspace::Data, Unbounded, Unbounded, Direction::Forward) {
         let (key, row) = row?;
         let parsed = layout::parse_row(&key)?;
@@ -87,7 +103,7 @@ fn rebuild_objects(view: &dyn DataView, writer: &mut BulkWriter<'_>, counters: &
         }
         let object = match &mut current {
             Some(object) => object,
-            none => none.insert(Object::new(id.clone(), deletion::read(view, id)?, counters.revision)),
+            none => none.insert(Object::new(derived, id.clone(), deletion::read(view, id)?, counters.revision)),
         };
         match parsed {
             Row::Head(_) => object.take_head(layout::decode_head_row(&row)?, writer, counters)?,
@@ -101,7 +117,8 @@ fn rebuild_objects(view: &dyn DataView, writer: &mut BulkWriter<'_>, counters: &
 }
 
 /// An object whose rows are being read.
-struct Object {
+struct Object<'a> {
+    derived: Derived<'a>,
     id: ObjectId,
     /// Describes the values so far.
     head: Head,
@@ -110,8 +127,8 @@ struct Object {
     deletion: Option<Deletion>,
 }
 
-impl Object {
-    fn new(id: ObjectId, deletion: Option<Deletion>, revision: u64) -> Self {
+impl<'a> Object<'a> {
+    fn new(derived: Derived<'a>, id: ObjectId, deletion: Option<Deletion>, revision: u64) -> Self {
         let revision = revision.max(1);
         let head = Head {
             revision,
@@ -124,7 +141,7 @@ impl Object {
             is_lock: false,
             is_foreign: false,
         };
-        Object { id, head, stored: None, deletion }
+        Object { derived, id, head, stored: None, deletion }
     }
 
     fn take_head(
@@ -167,9 +184,7 @@ impl Object {
         counters.commit_time = counters.commit_time.max(value.time);
         counters.usage.keys += 1;
         counters.usage.bytes += usage::key_bytes(key, value.summary().bytes);
-        let mut added = Ok(());
-        writer.add(|batch| added = expiry::change(batch, key, 0, value.expires_unix_ms))?;
-        added
+        self.derived.complete(key, value, writer)
     }
 
     fn write(mut self, writer: &mut BulkWriter<'_>, counters: &mut Counters) -> Result<()> {

@@ -26,6 +26,7 @@ pub(crate) fn rebuild_items(data: &dyn ApplicationDataStorage, me: ReplicaId) ->
         };
         match found.tombstone_time() {
             _ if has_value => {}
+            Some(time) if view.exists(Keyspace::Index, &item::tombstone_key(time, &slot))? => {}
             Some(time) => writer
                 .add(|batch| batch.put(Keyspace::Index, item::tombstone_key(time, &slot), Bytes::new()))?,
             None => writer.add(|batch| batch.delete(Keyspace::Index, key))?,
@@ -44,6 +45,21 @@ pub(crate) fn rebuild_items(data: &dyn ApplicationDataStorage, me: ReplicaId) ->
         {
             let row = layout::encode_record(&Item { stamp: Stamp { time: stored.time, replica: me }, kind });
             writer.add(|batch| batch.put(Keyspace::Index, item::item_key(&slot), row))?;
+        }
+    }
+    writer.finish()?;
+    remove_stale_tombstones(data)
+}
+
+fn remove_stale_tombstones(data: &dyn ApplicationDataStorage) -> Result<()> {
+    let (view, mut writer) = (data.view(), BulkWriter::new(data));
+    let [from, to] = [0, u64::MAX].map(|time| Included(item::tombstone_key(time, &[])));
+    for row in view.scan(Keyspace::Index, from, to, Direction::Forward) {
+        let (key, _) = row?;
+        if let Some((time, slot)) = item::parse_tombstone(&key)
+            && read_item(&*view, &slot)?.and_then(|found| found.tombstone_time()) != Some(time)
+        {
+            writer.add(|batch| batch.delete(Keyspace::Index, key))?;
         }
     }
     Ok(writer.finish()?)
