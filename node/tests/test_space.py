@@ -96,9 +96,11 @@ def test_a_nearly_full_disk_keeps_captured_values_and_claims(tmp_path: Path) -> 
         (disk / "other").unlink()
         with running([node]), odgm.connect(node.endpoint) as grid:
             grid.collection("things").put("speed", 3)
+            grid.collection("things").touch("angle", 600)
+            node.run("collection", "repartition", "things", "2")
             until(lambda: list(grid.session.get("r7/speed")))
-            assert not list(grid.session.get("r7/angle"))
             assert grid.collection("things").get("angle").json() == 1
+            assert not list(grid.session.get("r7/angle"))
 
 
 @pytest.mark.needs("root")

@@ -153,6 +153,13 @@ impl Source {
         let counters = read_counters(view.healthy()?)?;
         let (mut keys, mut outcomes, mut bytes) = (Vec::new(), Vec::new(), 0);
         let is_first = self.scan == Scan::NotStarted;
+        // A handoff after the seal proves that the new partition still has all earlier ones.
+        let is_final = counters.gate.mode == Mode::Sealed && self.announced != Some(counters.gate);
+        if is_final {
+            self.announced = Some(counters.gate);
+            // Marking a value is no change, so the tracker has not seen it.
+            changed.extend(view.outdated_keys()?.collect::<Result<Vec<_>>>()?);
+        }
         while !is_first
             && bytes < ROUND_BYTES
             && let Some(key) = changed.pop_first()
@@ -169,10 +176,8 @@ impl Source {
         }
         let is_complete = has_sent_changes && self.is_scanned() && self.next_outcome >= counters.requests_end;
         let is_exact = is_complete && tracked == counters.revision && !view.has_deletions();
-        // A handoff after the seal proves that the new partition still has all earlier ones.
-        let is_final = counters.gate.mode == Mode::Sealed && self.announced != Some(counters.gate);
-        if is_final {
-            self.announced = Some(counters.gate);
+        if view.has_outdated()? {
+            keys.iter_mut().try_for_each(|moved| mark_outdated(&view, moved))?;
         }
         if let Some(mirrored) = counters.mirrored() {
             keys.iter_mut().try_for_each(|moved| mark_mirrored(&view, mirrored, moved))?;
@@ -278,6 +283,15 @@ fn mark_mirrored(view: &ObjectView, mirrored: Mirrored, moved: &mut MovedKey) ->
     if let Some((.., version)) = &mut moved.numbers {
         let is_foreign = view.head(&moved.key.object)?.is_some_and(|head| mirrored.protects(&head));
         *version |= MovedKey::MIRRORED | if is_foreign { MovedKey::FOREIGN } else { 0 };
+    }
+    Ok(())
+}
+
+fn mark_outdated(view: &ObjectView, moved: &mut MovedKey) -> Result<()> {
+    if let (Some((.., time)), Some((.., version))) = (&moved.value, &mut moved.numbers)
+        && view.is_outdated(&moved.key, *time)?
+    {
+        *version |= MovedKey::OUTDATED;
     }
     Ok(())
 }

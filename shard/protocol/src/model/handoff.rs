@@ -90,6 +90,8 @@ impl MovedKey {
     pub const MIRRORED: u64 = 1 << 62;
     /// The bit of the version that marks an object there which another client has written.
     pub const FOREIGN: u64 = 1 << 61;
+    /// The bit of the version that marks an outdated captured value.
+    pub const OUTDATED: u64 = 1 << 60;
 
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Marks a captured value as outdated, because a newer sample could not be stored. The value itself stays.
 //!
-//! A mark is the commit time of its value, under `w` and the key of the value's row. Any later write makes it void.
+//! A mark is the commit time of its value, under `w` and the key of the value's row. A new value makes it void.
 
 use std::ops::Bound;
 
@@ -35,16 +35,27 @@ pub(super) fn mark(overlay: &mut Overlay<'_>, key: &ObjectKey, time: u64) -> Res
     Ok(())
 }
 
+/// Moves the mark of a value whose commit time has changed, if it has one.
+pub(super) fn keep(overlay: &mut Overlay<'_>, key: &ObjectKey, from: u64, to: u64) -> Result<()> {
+    let is_marked = overlay.index_row(&row_key(key))?.is_some_and(|marked| marked[..] == from.to_be_bytes());
+    if is_marked { mark(overlay, key, to) } else { Ok(()) }
+}
+
 impl ObjectView {
+    /// Iterates over the keys that may be marked.
+    pub fn outdated_keys(&self) -> Result<impl Iterator<Item = Result<ObjectKey>>> {
+        let marks = self.healthy()?.scan(Keyspace::Index, Bound::Included(START), Bound::Excluded(END), Direction::Forward);
+        Ok(marks.map(|row| {
+            Ok(match layout::parse_row(&row?.0[START.len()..])? {
+                Row::Key(key) => key,
+                Row::Head(object) => ObjectKey { object, entry: None },
+            })
+        }))
+    }
+
     /// Returns whether any value may be marked.
     pub fn has_outdated(&self) -> Result<bool> {
-        let mut marks = self.healthy()?.scan(
-            Keyspace::Index,
-            Bound::Included(START),
-            Bound::Excluded(END),
-            Direction::Forward,
-        );
-        Ok(marks.next().transpose()?.is_some())
+        Ok(self.outdated_keys()?.next().transpose()?.is_some())
     }
 
     /// Returns whether the value with this commit time is marked.

@@ -15,7 +15,7 @@ use crate::Result;
 use crate::state::counters::Mirrored;
 use crate::state::handoff::{Handoff, MovedKey, Progress, Verdict};
 use crate::state::layout::{self, Head, Stored};
-use crate::state::{Done, Mode, Refusal};
+use crate::state::{Done, Mode, Refusal, outdated};
 
 fn progress_key(source: Partition) -> Bytes {
     [&b"r"[..], &source.0.to_be_bytes()].concat().into()
@@ -52,7 +52,10 @@ impl Executor<'_, '_> {
         let is_exact = as_of.is_some();
         match value {
             Some((value, expires_unix_ms, time)) => {
-                self.set(key.clone(), value.clone(), expires_unix_ms)?;
+                let done = self.set(key.clone(), value.clone(), expires_unix_ms)?;
+                if numbers.is_some_and(|(.., version)| version & MovedKey::OUTDATED != 0) {
+                    outdated::mark(self.overlay, &key, if is_exact { time } else { done.time })?;
+                }
                 if let Some(change) = self.changes.last_mut().filter(|_| is_exact) {
                     change.time = time;
                     self.overlay.set_value(&key, Some(Stored { value, expires_unix_ms, time }));
@@ -78,7 +81,7 @@ impl Executor<'_, '_> {
                 self.upgrade(false);
                 self.set_mirrored(Mirrored::default());
             }
-            let version = version & !(MovedKey::LOCK | MovedKey::MIRRORED | MovedKey::FOREIGN);
+            let version = version & !(MovedKey::LOCK | MovedKey::MIRRORED | MovedKey::FOREIGN | MovedKey::OUTDATED);
             let head = Head { revision, created_revision, version, is_lock, is_foreign, ..head };
             self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         }

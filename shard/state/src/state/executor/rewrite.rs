@@ -5,7 +5,7 @@ use odgm_shard_protocol::object::{ObjectKey, Value};
 
 use super::{Executor, Tried};
 use crate::Result;
-use crate::state::{Done, Refusal, merge_patch};
+use crate::state::{Done, Refusal, merge_patch, outdated};
 
 impl Executor<'_, '_> {
     pub(super) fn touch(&mut self, key: ObjectKey, ttl_ms: Option<u64>) -> Tried<Done> {
@@ -13,9 +13,11 @@ impl Executor<'_, '_> {
             let entries = self.overlay.head(&key.object)?.map_or(0, |head| head.entries);
             return Ok(Err(Refusal::NotFound { entries }));
         };
-        let value = stored.value.clone();
+        let (value, written) = (stored.value.clone(), stored.time);
         self.overlay.rewritten_bytes += value.size() as u64;
-        Ok(Ok(self.set(key, value, self.expires(ttl_ms))?))
+        let done = self.set(key.clone(), value, self.expires(ttl_ms))?;
+        outdated::keep(self.overlay, &key, written, done.time)?;
+        Ok(Ok(done))
     }
 
     pub(super) fn merge(
