@@ -41,7 +41,7 @@ use crate::log::RaftLogStorage;
 
 pub use batch::{Durability, MAX_KEY_BYTES, MAX_VALUE_BYTES, WriteBatch};
 pub use checkpoint::{CheckpointManifest, CheckpointRequest};
-pub use fjall::{FjallData, FjallEngine};
+pub use fjall::{FjallData, FjallEngine, MAX_REFERENCES, MIN_PAYLOAD_BYTES, Payloads};
 pub use memory::MemoryData;
 pub use options::DataStoreOptions;
 pub use page::{Cursor, Page, Select};

@@ -45,7 +45,7 @@ pub use engine::FjallEngine;
 pub(crate) use examine::{Examined, corrupt_pointers, examine};
 pub use shared_space::Reclaiming;
 pub use store::FjallData;
-pub use values::{MAX_REFERENCES, Payloads};
+pub use values::{MAX_REFERENCES, MIN_PAYLOAD_BYTES, Payloads};
 
 use std::path::Path;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::reclaim_order::{
-    MIN_HISTORY_BYTES, ReclaimOrder, Shortfall, Stage, history_limit, needs_short_disks, reported_spare_bytes,
+    ReclaimOrder, Shortfall, Stage, needs_short_disks, reported_spare_bytes,
 };
 use odgm_shard_server::replication::{DiskPolicy, Reclaim, Role};
 use odgm_storage::composite::DiskMeasurement;
@@ -20,10 +20,6 @@ use crate::member::table::RunningReplica;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two flushes of everything, while writes are refused.
 const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(2);
-/// The rounds for which a refused write counts as needed. Its client may pause before it retries.
-const REFUSAL_ROUNDS: u32 = 20;
-/// What counts as missing at least while writes are refused. The log may lack a segment.
-const MIN_MISSING_BYTES: u64 = 4 << 20;
 /// What an empty log occupies, with its prepared segments.
 const KEPT_LOG_BYTES: u64 = 16 << 20;
 /// A snapshot is taken if it frees this part of the disk, divided among the replicas.
@@ -53,35 +49,22 @@ pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard_server::Resu
 }
 
 async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, published: watch::Sender<Stage>) {
-    let (mut order, mut churn, mut refused) = (ReclaimOrder::default(), 0, (0, 0));
+    let mut order = ReclaimOrder::default();
+    let mut churn = 0;
     let mut last_log_bytes = 0;
     let (storage, shards) = (&disk.stores.storage, &disk.member.shards);
     loop {
         uptime::pause(INTERVAL).await;
         let (policy, measured) = (policies.borrow().clone(), storage.disk_measurement());
         let [value, upload] = disk.budget.take_refused_bytes();
-        refused = match (DiskMeasurement::space_for_values(value).max(upload), refused) {
-            (0, (_, REFUSAL_ROUNDS..)) => (0, REFUSAL_ROUNDS),
-            (0, (bytes, rounds)) => (bytes, rounds + 1),
-            (bytes, _) => (bytes, 0),
-        };
+        let refused = order.refused_bytes(DiskMeasurement::space_for_values(value).max(upload));
         let written = match storage.is_idle() {
             true => churn,
             false => shards.all().iter().map(|(_, running)| running.data.churn().bytes).sum(),
         };
         let (free, kept) = (measured.free().bytes, measured.kept().bytes);
-        let lacks_bytes = policy.report.is_low && policy.reclaim == Reclaim::Everything;
-        let mut shortfall = Shortfall {
-            total: measured.total.bytes,
-            free,
-            needed: kept.saturating_add(refused.0).max(if lacks_bytes {
-                free.saturating_add(MIN_MISSING_BYTES)
-            } else {
-                0
-            }),
-            written: written.saturating_sub(std::mem::replace(&mut churn, written)),
-            ..Shortfall::default()
-        };
+        let written = written.saturating_sub(std::mem::replace(&mut churn, written));
+        let mut shortfall = Shortfall::of(&measured, &policy, refused, written);
         let needs_all = policy.report.is_behind || policy.reclaim == Reclaim::DeletedRows;
         let data = storage.reclaim(if needs_all { u64::MAX } else { shortfall.wanted() - kept });
         let log = disk.stores.log.clone();
@@ -99,7 +82,7 @@ async fn decide(disk: &LocalDisk, policies: &watch::Receiver<DiskPolicy>, publis
         let mut short = policy.low_nodes();
         short.remove(&disk.member.node);
         short.extend((shortfall.missing() > 0).then_some(disk.member.node));
-        short.extend(peers.into_iter().filter(|(_, spare)| *spare < refused.0).map(|(node, _)| node));
+        short.extend(peers.into_iter().filter(|(_, spare)| *spare < refused).map(|(node, _)| node));
         let dependent = if short.is_empty() { Vec::new() } else { dependent_replicas(disk, &short) };
         if !dependent.is_empty() && shortfall.missing() == 0 {
             shortfall.requested = Stage::History;
@@ -160,26 +143,14 @@ fn dependent_replicas(disk: &LocalDisk, short: &BTreeSet<NodeId>) -> Vec<Arc<Run
 async fn limit_history(disk: &LocalDisk, replicas: Vec<Arc<RunningReplica>>, shortfall: &Shortfall) {
     let size = |running: Arc<RunningReplica>| {
         let view = running.replica.state.view();
-        let own = view.history_own_bytes().ok().filter(|own| *own > MIN_HISTORY_BYTES)?;
-        Some((running.group, view.history_bytes().ok()?, own))
+        Some((running.group, view.history_bytes().ok()?, view.history_own_bytes().ok()?))
     };
     let sizes: Vec<_> =
         blocking(move || Ok(replicas.into_iter().filter_map(size).collect())).await.unwrap_or_default();
-    let (all, mut limits) = (sizes.iter().map(|(.., own)| own).sum(), disk.member.shards.history_limits());
-    let (needed, wanted) = match shortfall.missing() {
-        // Other nodes do not report how much they lack.
-        0 => (0, all / 4),
-        missing => (shortfall.needed.saturating_sub(shortfall.free), missing),
-    };
-    // Writes are still refused after a cut. The space is then in the newest changes, which deleted the values.
-    let wanted = if needed > 0 && !limits.is_empty() { wanted.max(all / 2) } else { wanted };
-    for (group, bytes, _) in sizes {
-        let is_shrinking =
-            limits.get(&group).is_some_and(|limit| bytes > limit + limit / 4 + MIN_HISTORY_BYTES);
-        if let Some(limit) = history_limit(bytes, all, needed, wanted).filter(|_| !is_shrinking) {
-            tracing::warn!(%group, bytes, limit, "discarding the oldest history to free disk space");
-            limits.insert(group, limit);
-        }
+    let mut limits = disk.member.shards.history_limits();
+    for (group, limit) in shortfall.history_cuts(&sizes, &limits) {
+        tracing::warn!(%group, limit, "discarding the oldest history to free disk space");
+        limits.insert(group, limit);
     }
     disk.member.shards.limit_history(&disk.member.records(), limits);
 }

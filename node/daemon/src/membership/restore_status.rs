@@ -7,8 +7,10 @@ use serde_json::{Value, json};
 
 /// Returns the reason why the node is not ready during recovery.
 pub(crate) fn failure(recovery: &RecoveryState) -> Option<String> {
-    let reason =
-        recovery.incident.as_ref().map_or("a replica is being rebuilt from the others", |incident| &incident.reason);
+    let reason = recovery
+        .incident
+        .as_ref()
+        .map_or("a replica is being rebuilt from the others", |incident| &incident.reason);
     (!recovery.is_complete()).then(|| format!("recovery is in progress: {reason}"))
 }
 

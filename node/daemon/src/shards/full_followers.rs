@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::raft::MIN_STREAMED_BYTES;
 use odgm_shard_server::replication::{Role, ShardState};
-use odgm_storage::data::fjall::MAX_REFERENCES;
+use odgm_storage::data::MAX_REFERENCES;
 use odgm_transport::uptime;
 
 use crate::disk::local::LocalDisk;

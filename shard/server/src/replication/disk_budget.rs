@@ -213,7 +213,9 @@ mod tests {
             let room = Room::default();
             room.allow(Allowance { snapshot_bytes: 10, ..Allowance::default() });
             room.set_headroom(headroom);
-            (0..3).for_each(|offer| room.lacks_space_for_snapshot(GroupId(1), 100, 100, CRAMPED_TIME / 2 * offer));
+            (0..3).for_each(|offer| {
+                room.lacks_space_for_snapshot(GroupId(1), 100, 100, CRAMPED_TIME / 2 * offer)
+            });
             room.is_cramped(GroupId(1), CRAMPED_TIME)
         };
         assert_eq!([20, 21].map(is_cramped), [true, false]);

@@ -1,11 +1,13 @@
 //! The order in which a node frees disk space. Each round goes one stage further only if the earlier ones are not enough.
 //! Counts rounds, and reads no clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use odgm_shard_protocol::object::NodeId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_storage::composite::DiskMeasurement;
 
 use super::disk_budget::is_majority;
+use super::disk_policy::{DiskPolicy, Reclaim};
 
 /// More than the largest file.
 const AMPLE_BYTES: u64 = 32 << 30;
@@ -19,6 +21,10 @@ const SETTLING_ROUNDS: u32 = 4;
 const STALLED_ROUNDS: u32 = 60;
 /// The rounds without a shortage after which the history may grow again.
 const CALM_ROUNDS: u32 = 120;
+/// The rounds for which a refused write counts as needed. Its client may pause before it retries.
+const REFUSAL_ROUNDS: u32 = 20;
+/// What counts as missing at least while writes are refused. The log may lack a segment.
+const MIN_MISSING_BYTES: u64 = 4 << 20;
 /// The history that a partition always keeps, so that its watchers can continue.
 pub const MIN_HISTORY_BYTES: u64 = 1 << 20;
 
@@ -37,7 +43,7 @@ pub enum Stage {
     DeadBytes,
     /// The chunks of replaced versions and abandoned uploads, which become history.
     Chunks,
-    /// The oldest history: see [`history_limit`].
+    /// The oldest history: see [`Shortfall::history_cuts`].
     History,
 }
 
@@ -59,6 +65,39 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
+    /// Describes a disk on which `refused` bytes did not fit, and `written` bytes did.
+    pub fn of(disk: &DiskMeasurement, policy: &DiskPolicy, refused: u64, written: u64) -> Self {
+        let free = disk.free().bytes;
+        let lacks_bytes = policy.report.is_low && policy.reclaim == Reclaim::Everything;
+        let least = if lacks_bytes { free.saturating_add(MIN_MISSING_BYTES) } else { 0 };
+        let needed = disk.kept().bytes.saturating_add(refused).max(least);
+        Shortfall { total: disk.total.bytes, free, needed, written, ..Shortfall::default() }
+    }
+
+    /// Returns the limits of the histories that are shortened now. `sizes` has the bytes of each history, and those that
+    /// it alone keeps.
+    pub fn history_cuts(
+        &self,
+        sizes: &[(GroupId, u64, u64)],
+        limits: &BTreeMap<GroupId, u64>,
+    ) -> Vec<(GroupId, u64)> {
+        let helpful = || sizes.iter().filter(|(.., own)| *own > MIN_HISTORY_BYTES);
+        let all = helpful().map(|(.., own)| own).sum();
+        let (needed, wanted) = match self.missing() {
+            // Other nodes do not report how much they lack.
+            0 => (0, all / 4),
+            missing => (self.needed.saturating_sub(self.free), missing),
+        };
+        // Writes are still refused after a cut. The space is then in the newest changes, which deleted the values.
+        let wanted = if needed > 0 && !limits.is_empty() { wanted.max(all / 2) } else { wanted };
+        let cut = |&(group, bytes, _): &(GroupId, u64, u64)| {
+            let is_shrinking =
+                limits.get(&group).is_some_and(|limit| bytes > limit + limit / 4 + MIN_HISTORY_BYTES);
+            Some((group, history_limit(bytes, all, needed, wanted).filter(|_| !is_shrinking)?))
+        };
+        helpful().filter_map(cut).collect()
+    }
+
     /// Returns the bytes that must be freed to keep accepting writes.
     pub fn missing(&self) -> u64 {
         self.wanted().saturating_sub(self.free)
@@ -82,9 +121,21 @@ pub struct ReclaimOrder {
     short: u32,
     uncovered: u32,
     calm: u32,
+    /// The space for the last refused write, and the rounds since.
+    refused: (u64, u32),
 }
 
 impl ReclaimOrder {
+    /// Takes the space for the writes that were refused in this round, and returns the space for recent ones.
+    pub fn refused_bytes(&mut self, new: u64) -> u64 {
+        self.refused = match (new, self.refused) {
+            (0, (_, REFUSAL_ROUNDS..)) => (0, REFUSAL_ROUNDS),
+            (0, (bytes, rounds)) => (bytes, rounds + 1),
+            (bytes, _) => (bytes, 0),
+        };
+        self.refused.0
+    }
+
     /// Counts a round, and returns its last stage.
     pub fn next(&mut self, shortfall: &Shortfall) -> Stage {
         let count = |rounds: u32, holds: bool| if holds { rounds.saturating_add(1) } else { 0 };
@@ -130,7 +181,7 @@ pub fn reported_spare_bytes(bytes: u64) -> Option<u64> {
 /// bytes, lose the same share.
 /// None is lost if even all of it is less than the `needed` bytes, without which writes are refused
 /// anyway. `wanted` includes those, and the space for the next writes.
-pub fn history_limit(own: u64, all: u64, needed: u64, wanted: u64) -> Option<u64> {
+fn history_limit(own: u64, all: u64, needed: u64, wanted: u64) -> Option<u64> {
     // A little more, so that the next write does not start another shortage.
     let freed = wanted.saturating_add(all / 8).min(all);
     let limit = (u128::from(own) * u128::from(all - freed) / u128::from(all.max(1))) as u64;

@@ -57,7 +57,11 @@ impl<R: Runtime> Supervisor<R> {
             .raft(group)
             .map(|raft| raft.replica())
             .or_else(|| Some(self.host.mst(group)?.replica()))?;
-        let streamed_bytes = self.host.raft(group).filter(|_| group != GroupId::SYSTEM).map_or(0, |raft| raft.streamed_bytes());
+        let streamed_bytes = self
+            .host
+            .raft(group)
+            .filter(|_| group != GroupId::SYSTEM)
+            .map_or(0, |raft| raft.streamed_bytes());
         (self.condition(group) == Condition::Sound && self.disk_hangs().is_none()).then(|| Source {
             record: ReplicaRecord { replica, node: NodeId(self.links().me().0) },
             serves: status.role == Role::Serving,

@@ -92,7 +92,11 @@ pub(super) fn next(kind: Replication, condition: Condition, sources: &[Source], 
 /// Returns the leader from which a Raft replica is rebuilt in place, if a refill from `source` does not fit on both
 /// disks and a majority is sound without the replica. `free_bytes` is this node's budget for snapshots. Without any, the
 /// new copy would not fit either.
-pub(super) fn instead_of_refill(source: ReplicaRecord, sources: &[Source], free_bytes: u64) -> Option<ReplicaRecord> {
+pub(super) fn instead_of_refill(
+    source: ReplicaRecord,
+    sources: &[Source],
+    free_bytes: u64,
+) -> Option<ReplicaRecord> {
     let Repair::Discard(leader) = next(Replication::Raft, Condition::Lost, sources, 0) else { return None };
     let source = sources.iter().find(|other| other.record == source)?;
     (free_bytes > 0 && (source.lacks_space || source.streamed_bytes > free_bytes)).then_some(leader)
@@ -115,7 +119,8 @@ mod tests {
         leader: u64,
         attempt: u32,
     ) -> Option<Repair> {
-        Some(next(kind, condition, &sources(sound, leader), attempt)).filter(|next| !matches!(next, Repair::Wait(_)))
+        Some(next(kind, condition, &sources(sound, leader), attempt))
+            .filter(|next| !matches!(next, Repair::Wait(_)))
     }
 
     fn sources(sound: &[u64], leader: u64) -> Vec<Source> {

@@ -117,10 +117,12 @@ impl<R: Runtime> Supervisor<R> {
             Box::pin(self.step_down(group, &sources)).await;
         }
         let rebuilding: BoxFuture<'_, _> = match next(assigned.kind, condition, &sources, attempts.count) {
-            Repair::Refill(source) => match instead_of_refill(source, &sources, self.raft_router.room().snapshot_bytes()) {
-                Some(leader) => Box::pin(self.make_space(assigned, leader)),
-                None => Box::pin(self.refill(assigned, source)),
-            },
+            Repair::Refill(source) => {
+                match instead_of_refill(source, &sources, self.raft_router.room().snapshot_bytes()) {
+                    Some(leader) => Box::pin(self.make_space(assigned, leader)),
+                    None => Box::pin(self.refill(assigned, source)),
+                }
+            }
             Repair::Discard(heir) => Box::pin(self.give_up(assigned, heir)),
             Repair::Wait(reason) => {
                 if std::mem::replace(&mut attempts.logged, reason.to_owned()) != reason {

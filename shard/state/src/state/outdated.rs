@@ -44,7 +44,12 @@ pub(super) fn keep(overlay: &mut Overlay<'_>, key: &ObjectKey, from: u64, to: u6
 impl ObjectView {
     /// Iterates over the keys that may be marked.
     pub fn outdated_keys(&self) -> Result<impl Iterator<Item = Result<ObjectKey>>> {
-        let marks = self.healthy()?.scan(Keyspace::Index, Bound::Included(START), Bound::Excluded(END), Direction::Forward);
+        let marks = self.healthy()?.scan(
+            Keyspace::Index,
+            Bound::Included(START),
+            Bound::Excluded(END),
+            Direction::Forward,
+        );
         Ok(marks.map(|row| {
             Ok(match layout::parse_row(&row?.0[START.len()..])? {
                 Row::Key(key) => key,

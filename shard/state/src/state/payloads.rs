@@ -3,12 +3,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use odgm_storage::data::Keyspace;
+use odgm_shard_protocol::model::file::chunk_hash;
+use odgm_storage::data::{Direction, Keyspace, MIN_PAYLOAD_BYTES};
 
 use super::change_row::{self, ChangeRow};
-use super::{ChangeKind, layout};
+use super::view::ObjectView;
+use super::{Change, ChangeKind, layout};
+use crate::Result;
 
-/// The [`Payloads`](odgm_storage::data::fjall::Payloads) of the rows of a partition.
+/// The [`Payloads`](odgm_storage::data::Payloads) of the rows of a partition.
 pub fn payloads(keyspace: Keyspace, row: &Bytes) -> Vec<Range<usize>> {
     let of_value =
         |record: &Bytes| layout::decode_stored(record).map_or(0, |stored| stored.value.payload.len());
@@ -27,4 +30,23 @@ pub fn payloads(keyspace: Keyspace, row: &Bytes) -> Vec<Range<usize>> {
     };
     let start = row.len() - own;
     vec![start - replaced..start, start..row.len()]
+}
+
+impl ObjectView {
+    /// Estimates the space that discarding the history frees. A large payload that is still current would stay.
+    pub fn history_own_bytes(&self) -> Result<u64> {
+        let (bounds, mut bytes) = (self.history()?, self.history_bytes()?);
+        for change in self.changes_reading(bounds.oldest, bounds.last, Direction::Forward, |_| false) {
+            let Change { key, time, kind: ChangeKind::Put(value), .. } = change? else { continue };
+            // A shared payload was not read. The size of the history omits current chunks already.
+            if !(1..MIN_PAYLOAD_BYTES).contains(&value.payload.len())
+                && chunk_hash(&key).is_none()
+                && let Some(record) = self.describe(&key)?.filter(|record| record.time == time)
+            {
+                let size = self.key_bytes(&key, &record)?;
+                bytes = bytes.saturating_sub(if size >= MIN_PAYLOAD_BYTES as u64 { size } else { 0 });
+            }
+        }
+        Ok(bytes)
+    }
 }

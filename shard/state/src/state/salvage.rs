@@ -103,7 +103,9 @@ fn rebuild_objects(derived: Derived<'_>, writer: &mut BulkWriter<'_>, counters: 
         }
         let object = match &mut current {
             Some(object) => object,
-            none => none.insert(Object::new(derived, id.clone(), deletion::read(view, id)?, counters.revision)),
+            none => {
+                none.insert(Object::new(derived, id.clone(), deletion::read(view, id)?, counters.revision))
+            }
         };
         match parsed {
             Row::Head(_) => object.take_head(layout::decode_head_row(&row)?, writer, counters)?,

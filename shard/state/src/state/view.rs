@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use odgm_shard_protocol::model::file::chunk_hash;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_storage::data::index::IndexValue;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction};
@@ -17,13 +16,8 @@ use super::layout::{
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
 use super::{change_row, coordination, expiry, plan, requests, usage};
-use crate::state::{
-    Change, ChangeKind, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage,
-};
+use crate::state::{Change, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
-
-/// The size from which the data layer stores one payload for a value and its change.
-const SHARED_PAYLOAD_BYTES: usize = 16 << 10;
 
 pub use super::Record;
 pub use super::layout::Head;
@@ -391,23 +385,6 @@ impl ObjectView {
     /// Returns the size of the history, as its retention counts it.
     pub fn history_bytes(&self) -> Result<u64> {
         history::bytes(self.healthy()?, &read_counters(self.healthy()?)?)
-    }
-
-    /// Estimates the space that discarding the history frees. A large payload that is still current would stay.
-    pub fn history_own_bytes(&self) -> Result<u64> {
-        let (bounds, mut bytes) = (self.history()?, self.history_bytes()?);
-        for change in self.changes_reading(bounds.oldest, bounds.last, Direction::Forward, |_| false) {
-            let Change { key, time, kind: ChangeKind::Put(value), .. } = change? else { continue };
-            // A shared payload was not read. The size of the history omits current chunks already.
-            if !(1..SHARED_PAYLOAD_BYTES).contains(&value.payload.len())
-                && chunk_hash(&key).is_none()
-                && let Some(record) = self.describe(&key)?.filter(|record| record.time == time)
-            {
-                let size = self.key_bytes(&key, &record)?;
-                bytes = bytes.saturating_sub(if size >= SHARED_PAYLOAD_BYTES as u64 { size } else { 0 });
-            }
-        }
-        Ok(bytes)
     }
 
     /// Iterates lazily over the selected keys after `after`, in key order: objects by id, each with its own

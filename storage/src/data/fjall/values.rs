@@ -35,6 +35,8 @@ use crate::{Error, Result};
 /// The most rows that share a payload: a value, its change, and the change that has replaced it. An import may share
 /// fewer than its source, and so take up to this many times the space.
 pub const MAX_REFERENCES: u32 = 3;
+/// A smaller payload stays in its row, and is not shared.
+pub const MIN_PAYLOAD_BYTES: usize = 16 << 10;
 
 /// Returns the parts of a row that other rows may repeat, in order. The answer affects only how the row is stored.
 pub type Payloads = fn(Keyspace, &Bytes) -> Vec<Range<usize>>;

@@ -81,7 +81,8 @@ impl Executor<'_, '_> {
                 self.upgrade(false);
                 self.set_mirrored(Mirrored::default());
             }
-            let version = version & !(MovedKey::LOCK | MovedKey::MIRRORED | MovedKey::FOREIGN | MovedKey::OUTDATED);
+            let version =
+                version & !(MovedKey::LOCK | MovedKey::MIRRORED | MovedKey::FOREIGN | MovedKey::OUTDATED);
             let head = Head { revision, created_revision, version, is_lock, is_foreign, ..head };
             self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         }

@@ -22,7 +22,8 @@ pub(super) struct Derived<'a> {
 impl Derived<'_> {
     /// Adds the missing rows of a value. An index that is being built adds its own.
     pub(super) fn complete(self, key: &ObjectKey, value: &Stored, writer: &mut BulkWriter<'_>) -> Result<()> {
-        for (keyspace, key, row) in self.rows(key, value, |progress| *progress == Progress::Ready)?.operations {
+        for (keyspace, key, row) in self.rows(key, value, |progress| *progress == Progress::Ready)?.operations
+        {
             if self.view.get(keyspace, &key)? != row {
                 writer.add(|batch| batch.operations.push((keyspace, key, row)))?;
             }
@@ -36,7 +37,9 @@ impl Derived<'_> {
             let Some(value) = layout::read_value(self.view, &key)? else { return Ok(false) };
             return Ok(self.rows(&key, &value, |_| true)?.operations.iter().any(|(_, key, _)| key == row));
         }
-        let (true, Ok((created, object))) = (self.has_queue, parse_unclaimed_key(row)) else { return Ok(false) };
+        let (true, Ok((created, object))) = (self.has_queue, parse_unclaimed_key(row)) else {
+            return Ok(false);
+        };
         // The next claim examines the objects with entries again.
         let head = layout::read_head(self.view, &object)?;
         Ok(head.is_some_and(|head| head.created_revision == created && head.entries == 0 && !head.is_lock))

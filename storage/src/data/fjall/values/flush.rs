@@ -12,14 +12,12 @@ use super::file::{FileWriter, ValueFile};
 use super::garbage::{self, Collect};
 use super::ledger::{self, Entry, Ledger};
 use super::row::{self, Origin, Reference, SplitRow};
-use super::{KEYSPACES, MAX_REFERENCES, Payloads, ValueFiles};
+use super::{KEYSPACES, MAX_REFERENCES, MIN_PAYLOAD_BYTES, Payloads, ValueFiles};
 use crate::data::Keyspace;
 use crate::data::fjall::buffer::Changes;
 use crate::data::fjall::shared_space::Claim;
 use crate::{Error, Result, codec};
 
-/// A smaller payload stays in its row.
-const MIN_PAYLOAD_BYTES: usize = 16 << 10;
 /// The bytes and the number of rewrites after which a flush starts no further one.
 const REWRITTEN_BYTES: u64 = 32 << 20;
 const REWRITES: usize = 16;

@@ -60,7 +60,11 @@ impl<R: Runtime> RaftShard<R> {
 
     /// Returns the size of the data if it is sent as the files of a checkpoint, and otherwise 0.
     pub(crate) fn streamed_bytes(&self) -> u64 {
-        self.state.snapshots.data_bytes().filter(|bytes| *bytes >= super::snapshot::MIN_STREAMED_BYTES).unwrap_or(0)
+        self.state
+            .snapshots
+            .data_bytes()
+            .filter(|bytes| *bytes >= super::snapshot::MIN_STREAMED_BYTES)
+            .unwrap_or(0)
     }
 
     /// Takes snapshots sooner while the data is small. This suits data that is never overwritten, of which the log
