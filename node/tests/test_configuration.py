@@ -2,6 +2,7 @@
 
 import json
 import socket
+import subprocess
 from pathlib import Path
 
 import odgm
@@ -54,6 +55,23 @@ def test_edits_of_the_file_take_effect_or_become_problems(tmp_path: Path) -> Non
         assert quota() == 5
         edit(nodes[1], limits={"objects": 6})
         until(lambda: quota() == 6 and not problems(nodes[1]))
+
+
+def test_the_command_of_a_problem_resolves_it(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    index = [{"name": "odd", "path": "/${x}"}]
+    node.config["collections"] = [{"name": "trucks", "partitions": 1, "indexes": index}, {"name": "notes"}]
+    with running([node]):
+        node.config["collections"][1]["capture"] = [{"keys": "it's/`a`/*", "series": "1d"}]
+        node.config["limits"] = {"value_bytes": 1000}
+        (node.directory / "odgm.yaml").write_text(json.dumps(node.config))
+        until(lambda: problems(node))
+        command = problems(node).split("Run `")[1].split("`")[0]
+        subprocess.run(["sh", "-c", f'odgm() {{ "$ODGM" --connect {node.endpoint} "$@"; }}; {command}'], check=True)
+        until(lambda: not problems(node))
+        assert node.run("collection", "describe", "notes")["capture"][0]["keys"] == "it's/`a`/*"
+        assert node.run("collection", "describe", "trucks")["indexes"] == index
+        assert (node.directory / "log").read_text().count("restart the node to apply") == 1
 
 
 def test_clients_apply_only_what_has_changed(node: Node, grid: odgm.Grid, name: str, tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::apply::Applied;
+
 use super::ask::{Question, Repeats};
 use super::error::invalid;
 use super::{GridClient, Result, wire};
@@ -69,34 +71,4 @@ impl GridClient {
             .await?;
         serde_json::from_value(reply).map_err(|error| super::error::ClientError::Malformed(error.to_string()))
     }
-}
-
-/// The result of [`GridClient::apply_collection`].
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
-pub struct Applied {
-    /// Whether the collection is new.
-    pub created: bool,
-    /// What was changed in an existing one.
-    pub changes: Vec<FieldChange>,
-    /// The changes that need a command.
-    pub unapplied: Vec<FieldChange>,
-}
-
-/// A field in which a description differs from its collection.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
-pub struct FieldChange {
-    /// Its path, such as `limits.objects`.
-    pub field: String,
-    /// The value of the collection, or null.
-    pub from: serde_json::Value,
-    /// The value of the description, or null.
-    pub to: serde_json::Value,
-    /// Why it is not applied. Empty if it is.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub reason: String,
-    /// What applies it.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub remedy: String,
 }

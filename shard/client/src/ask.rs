@@ -90,7 +90,7 @@ impl GridClient {
                     }
                     Attempt::Nothing => {
                         retry.unanswered();
-                        Box::pin(self.permissions.current_refusal(Action::Query, &key)).await
+                        Box::pin(self.permissions.current_refusal(Action::Query, &key, retry.left())).await
                     }
                 };
                 match (&question.collection, refusal.as_ref().map(|refusal| refusal.code)) {

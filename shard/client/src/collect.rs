@@ -61,7 +61,7 @@ impl GridClient {
                     Some(self.name_older_node(refusal, Some(collection), call.key.as_str()).await)
                 }
                 Collected::Nothing => {
-                    match self.permissions.current_refusal(Action::Query, &call.key).await {
+                    match self.permissions.current_refusal(Action::Query, &call.key, retry.left()).await {
                         Some(forbidden) => Some(forbidden),
                         None => match self.refresh(collection, retry.left()).await {
                             Ok(Some(count)) if partition.0 >= count && plane == Plane::Event => {

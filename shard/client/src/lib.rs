@@ -62,7 +62,6 @@ mod watch;
 mod wire;
 mod write;
 
-pub use admin::{Applied, FieldChange};
 pub use buffer::{Reserved, SharedBuffer};
 pub use cache::Cache;
 pub use catch_up::Place;
@@ -75,6 +74,7 @@ pub use list::{Lister, Totals};
 pub use lock::{Lock, PendingLock};
 pub use meta::{CollectionMeta, Identity, ShardMeta};
 pub use odgm_shard_protocol::model::{Comparison, Condition, Failure, Moment, Number, Operator};
+pub use odgm_shard_protocol::protocol::apply::{Applied, FieldChange};
 pub use odgm_shard_protocol::protocol::past::{Action as UndoAction, DeleteSize};
 pub use options::ClientOptions;
 pub use page::{Find, Listed, Page, Selected};

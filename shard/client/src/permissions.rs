@@ -67,16 +67,23 @@ impl Permissions {
         match known {
             Known::NotAnswered => None,
             Known::Roles(roles) if allows(&roles, action, key) => None,
-            Known::NotAsked | Known::Roles(_) => Box::pin(self.current_refusal(action, key)).await,
+            Known::NotAsked | Known::Roles(_) => {
+                Box::pin(self.current_refusal(action, key, Duration::ZERO)).await
+            }
         }
     }
 
     /// Checks an action against freshly fetched roles. Used after a request got no reply, because the roles
-    /// may have changed.
-    pub(super) async fn current_refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
+    /// may have changed. `left` is the remaining time of that request.
+    pub(super) async fn current_refusal(
+        &self,
+        action: Action,
+        key: &KeyExpr<'_>,
+        left: Duration,
+    ) -> Option<Refusal> {
         let (timeout, subject) = match (self.session.has_login(), self.session.is_client()) {
             (true, _) => (TIMEOUT, "this login"),
-            (false, true) => (TIMEOUT / 4, "a client of this port"),
+            (false, true) => ((left / 4).clamp(TIMEOUT / 4, TIMEOUT), "a client of this port"),
             (false, false) => return None,
         };
         let roles = self.fetch(timeout).await.filter(|roles| !allows(roles, action, key))?;

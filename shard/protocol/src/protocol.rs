@@ -4,6 +4,7 @@
 //! Servers and clients share this code: servers parse requests and encode replies; clients build requests and
 //! decode replies. Parsing never panics on any input.
 
+pub mod apply;
 pub mod attachment;
 pub mod batch;
 pub mod bulk;

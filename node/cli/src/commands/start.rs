@@ -178,7 +178,8 @@ async fn serve(
     hangups: Hangups,
 ) -> u8 {
     // A temporary node changes its collections after they are read.
-    let edits = OptionFuture::from(greeting.is_none().then(|| edits::follow(node, layers.clone())));
+    let edits =
+        OptionFuture::from(greeting.is_none().then(|| edits::follow(node, layers.clone(), first.clone())));
     let ready = async {
         if node.ready().await.is_ok() {
             tracing::info!("ready");

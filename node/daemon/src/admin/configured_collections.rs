@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, NodeId};
+use odgm_shard_protocol::protocol::apply::FieldChange;
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_shard_server::cluster::apply::{self, Difference, Plan, Source};
+use odgm_shard_server::cluster::apply::{self, Plan, Source};
 use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::APPLIED_FILES;
@@ -113,14 +114,14 @@ async fn round(admin: &Admin, descriptions: &[CollectionDefinition]) -> Round {
     round
 }
 
-fn problem(name: &str, Difference { field, from, to, reason, remedy, .. }: &Difference) -> Problem {
+fn problem(name: &str, FieldChange { field, from, to, reason, remedy, .. }: &FieldChange) -> Problem {
     let [from, to] = [from, to].map(|value| match value {
-        Value::Null => "its default".to_owned(),
+        Value::Null => "unset".to_owned(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     });
-    let difference = format!("collection {name}: {field} is {from}, but the configuration specifies {to}");
-    Problem::warning(format!("{difference}, which is not applied because {reason}"), remedy)
+    let difference = format!("collection {name}: {field} is {from}, but {to} in the configuration");
+    Problem::warning(format!("{difference}; this is not applied because {reason}"), remedy)
 }
 
 async fn request(admin: &Admin, description: &CollectionDefinition) -> anyhow::Result<()> {
@@ -151,7 +152,7 @@ async fn store(admin: &Admin, from: NodeId, description: &CollectionDefinition) 
         Ok((plan.operation(map, &name, &survey.placement_limits())?, plan.changes))
     });
     let node = admin.member.records().name_of(from);
-    for Difference { field, from, to, .. } in changes.await? {
+    for FieldChange { field, from, to, .. } in changes.await? {
         tracing::info!(collection = %name, node, field, %from, %to, "applied the configuration");
     }
     Ok(())

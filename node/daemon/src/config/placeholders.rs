@@ -7,6 +7,8 @@ use figment::value::Value;
 
 /// The ends of the keys whose values are paths.
 const PATHS: [&str; 6] = ["_file", "_dir", "cert", "_certificate", ".key", "_private_key"];
+/// The ends of the keys whose values may contain any text. They are expanded only as a whole.
+const FREE_TEXTS: [&str; 3] = ["password", "definition", ".path"];
 
 /// Converts the text of a variable to the type of the key.
 pub(super) type Convert<'a> = &'a dyn Fn(&[String], &str) -> Value;
@@ -60,9 +62,19 @@ impl Placeholders {
             return Ok(text.into());
         }
         let is_whole = text.starts_with("${") && text.find('}') == Some(text.len() - 1);
-        // These may contain any text.
-        let is_free = key.ends_with("password") || key.ends_with("definition");
+        let is_free = FREE_TEXTS.iter().any(|end| key.ends_with(end));
+        if !is_whole && key.ends_with("password") && text.contains("${") {
+            self.warnings.push(format!("{key} is taken literally, because it has text beside a placeholder"));
+        }
         let expanded = if is_whole || !is_free { self.substitute(text)? } else { text.to_owned() };
+        // Later errors quote the path, which may be the secret itself.
+        if is_whole
+            && key.ends_with("_file")
+            && !expanded.starts_with(['/', '~'])
+            && !Path::new(&expanded).exists()
+        {
+            return Err(format!("must be a path, but {text} names no file"));
+        }
         Ok(if is_home(&expanded) {
             format!("{}{}", self.variable("HOME")?, &expanded[1..]).into()
         } else if is_whole && !is_free && !is_path {
@@ -77,12 +89,17 @@ impl Placeholders {
         while let Some((before, (name, after))) =
             text.split_once("${").and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
         {
+            text = after;
+            if before.ends_with('$') {
+                expanded.extend([before, "{", name, "}"]);
+                continue;
+            }
             if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
             {
-                return Err("has a placeholder that is not of the form ${NAME}".to_owned());
+                return Err("has a placeholder that is not of the form ${NAME}; write $${ for a literal ${"
+                    .to_owned());
             }
             expanded.extend([before, self.variable(name)?]);
-            text = after;
         }
         Ok(expanded + text)
     }

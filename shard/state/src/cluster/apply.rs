@@ -1,6 +1,7 @@
 //! Applies the description of a collection from a file. Only what has changed in the file since it was last applied
 //! takes effect, so neither a restart nor an older file reverts a later change.
 
+mod edits;
 mod fields;
 mod rules;
 #[cfg(test)]
@@ -9,22 +10,20 @@ mod tests;
 use std::collections::BTreeSet;
 
 use odgm_shard_protocol::object::{CollectionName, NodeId};
-use serde::Serialize;
-use serde_json::{Value, json};
+use odgm_shard_protocol::protocol::apply::FieldChange;
+use serde_json::Value;
 
-use self::fields::{Fields, Hashes, hash};
+use self::edits::Edits;
+use self::fields::{Fields, Hashes};
 use self::rules::Obstacle;
 use super::collection::CollectionUpdate;
 use super::description::CollectionDefinition;
 use super::error::Refused;
 use super::moves::PlacementLimits;
 use super::program::APPLIED_FILES;
-use super::records::{AppliedFile, AppliedFiles};
+use super::records::AppliedFiles;
 use super::{ClusterMap, CollectionRecord, capture, formats, transaction};
 use crate::state::Operation;
-
-/// The number of earlier files that are recognized as older.
-const REMEMBERED_FILES: usize = 16;
 
 /// Where a description comes from.
 #[derive(Debug, Clone, Copy)]
@@ -35,31 +34,13 @@ pub enum Source<'a> {
     Client(&'a Value),
 }
 
-/// A field in which a file differs from its collection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Difference {
-    /// Its path, such as `limits.objects` or `indexes[battery].path`.
-    pub field: String,
-    /// The value of the collection, or null.
-    pub from: Value,
-    /// The value of the file, or null.
-    pub to: Value,
-    /// Why it is not applied.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub reason: String,
-    /// What applies it.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub remedy: String,
-}
-
 /// What a description does to an existing collection.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The differences that are applied.
-    pub changes: Vec<Difference>,
+    pub changes: Vec<FieldChange>,
     /// Those that need a command.
-    pub unapplied: Vec<Difference>,
+    pub unapplied: Vec<FieldChange>,
     after: Fields,
     files: AppliedFiles,
 }
@@ -77,17 +58,14 @@ pub fn create(
 ) -> Result<Operation, Refused> {
     let fields = source.hashes(&Fields::of(definition));
     transaction::create(map, definition, incarnation, replicas_per_node, |record| {
-        if let Source::Node(_) = source {
-            record.applied.seen.push(hash(&json!(fields)));
-            record.applied.latest = Some(fields.clone());
-        }
-        record.applied.files.insert(source.name(), AppliedFile { fields, unapplied: BTreeSet::new() });
+        let edits = Edits::of(&record.applied, source.node(), &fields);
+        record.applied = edits.record(&BTreeSet::new(), BTreeSet::new());
     })
 }
 
 impl Source<'_> {
-    fn name(self) -> String {
-        if let Source::Node(node) = self { node.to_string() } else { String::new() }
+    fn node(self) -> Option<NodeId> {
+        if let Source::Node(node) = self { Some(node) } else { None }
     }
 
     fn hashes(self, wanted: &Fields) -> Hashes {
@@ -103,66 +81,33 @@ impl Plan {
     /// Compares a description with its collection, and with the files that were applied before.
     pub fn new(record: &CollectionRecord, description: &CollectionDefinition, source: Source<'_>) -> Plan {
         let (wanted, mut current) = (Fields::of(description), Fields::of(&record.definition()));
-        let (file, mut files) = (source.hashes(&wanted), record.applied.clone());
-        let (edited, mut next) = edits(&files, source, &file);
+        let (file, mut after) = (source.hashes(&wanted), current.clone());
+        let edits = Edits::of(&record.applied, source.node(), &file);
         // An open count is fixed even by the present number.
         if *wanted.get("replicas") != record.replicas() {
             current.set("replicas", record.replicas().into());
         }
-        let mut merged = current.clone();
-        edited.iter().for_each(|path| merged.set(path, wanted.get(path).clone()));
-        let removed =
-            current.paths().filter(|path| wanted.get(path).is_null() && !is_chosen_by_cluster(path));
-        let differing = wanted.paths().chain(removed).filter(|path| current.get(path) != wanted.get(path));
-        let mut found = Vec::new();
-        for path in differing {
-            if edited.contains(path) && !(merged.is_orphan(path) && current.is_orphan(path)) {
-                found.push((path, Obstacle::of(path, &current, wanted.get(path))));
-            } else if next.unapplied.contains(path) {
-                let deletes = Obstacle::of(path, &current, wanted.get(path))
-                    .filter(|it| matches!(it, Obstacle::Deletes(_)));
-                found.push((path, deletes.or(Some(Obstacle::NotEdited))));
-            }
-        }
-        let is_capture = |path: &str| path.starts_with("capture[");
-        let holds_captures =
-            found.iter().any(|(path, it)| is_capture(path) && it.is_some_and(|it| it != Obstacle::NotEdited));
-        let (mut changes, mut unapplied, mut after) =
-            (Vec::new(), Vec::new(), Fields::of(&record.definition()));
-        let (before, mut settled) = (files.files.remove(&source.name()).unwrap_or_default(), edited);
-        next.unapplied.clear();
+        let found = differences(&current, &wanted, &edits);
+        let mut complete = current.clone();
+        found.iter().for_each(|(path, _)| complete.take_from(&wanted, path));
+        let (mut changes, mut unapplied) = (Vec::new(), Vec::new());
+        let (mut postponed, mut blocked) = (BTreeSet::new(), BTreeSet::new());
         for (path, obstacle) in found {
-            let obstacle =
-                obstacle.or_else(|| (holds_captures && is_capture(path)).then_some(Obstacle::OtherCapture));
-            let to = wanted.get(path);
-            match obstacle {
-                None => after.set(path, to.clone()),
-                // As an edit, it would override a command that goes further.
-                Some(Obstacle::NotEdited | Obstacle::Deletes(_)) => {
-                    settled.remove(path);
-                    next.unapplied.insert(path.clone());
-                }
-                // It stays an edit until a command makes the change.
-                Some(_) => {
-                    settled.remove(path);
-                    copy(path, &before.fields, &mut next.fields);
-                }
-            }
-            let (reason, remedy) = obstacle.map(|it| it.explain(&record.spec.name, to)).unwrap_or_default();
-            let difference = Difference {
-                field: path.clone(),
-                from: brief(current.get(path)),
-                to: brief(to),
-                reason,
-                remedy,
+            let mut change = FieldChange::default();
+            (change.field, change.from, change.to) =
+                (path.clone(), brief(current.get(path)), brief(wanted.get(path)));
+            let Some(obstacle) = obstacle else {
+                after.set(path, wanted.get(path).clone());
+                changes.push(change);
+                continue;
             };
-            if obstacle.is_none() { &mut changes } else { &mut unapplied }.push(difference);
+            (change.reason, change.remedy) = obstacle.explain(&record.spec.name, &complete.section(path));
+            unapplied.push(change);
+            // As an edit, a blocked change would override a command that goes further.
+            if obstacle == Obstacle::OtherCapture { &mut postponed } else { &mut blocked }
+                .insert(path.clone());
         }
-        if let Source::Node(_) = source {
-            remember(&mut files, &file, &settled);
-        }
-        files.files.insert(source.name(), next);
-        Plan { changes, unapplied, after, files }
+        Plan { changes, unapplied, after, files: edits.record(&postponed, blocked) }
     }
 
     /// Returns whether the record already has all that this plan would store.
@@ -219,46 +164,30 @@ pub fn validate(description: &CollectionDefinition) -> Result<CollectionName, Re
     Ok(description.spec.validate()?)
 }
 
-/// Returns the paths that the file is entitled to change, and its next record.
-fn edits(files: &AppliedFiles, source: Source<'_>, file: &Hashes) -> (BTreeSet<String>, AppliedFile) {
-    let latest = |path: &String| files.latest.as_ref()?.get(path);
-    let own = match (files.files.get(&source.name()), source) {
-        (Some(own), _) => own.clone(),
-        (None, Source::Client(_)) => AppliedFile::default(),
-        // Nothing tells whether its file is newer than the collection.
-        (None, Source::Node(_)) => {
-            let unapplied = file.keys().filter(|path| file.get(*path) != latest(path)).cloned().collect();
-            AppliedFile { fields: file.clone(), unapplied }
+/// Returns the paths that the file wants to change, each with what prevents that.
+fn differences<'a>(
+    current: &'a Fields,
+    wanted: &'a Fields,
+    edits: &Edits<'_>,
+) -> Vec<(&'a String, Option<Obstacle>)> {
+    let mut merged = current.clone();
+    edits.due.iter().for_each(|path| merged.set(path, wanted.get(path).clone()));
+    let removed = current.paths().filter(|path| wanted.get(path).is_null() && !is_chosen_by_cluster(path));
+    let mut found = Vec::new();
+    for path in wanted.paths().chain(removed).filter(|path| current.get(path) != wanted.get(path)) {
+        let obstacle = Obstacle::of(path, current, wanted.get(path));
+        let is_due = edits.due.contains(path);
+        if is_due && !(merged.is_orphan(path) && current.is_orphan(path)) {
+            found.push((path, obstacle));
+        } else if is_due || edits.reported.contains(path) {
+            found.push((path, obstacle.or(Some(Obstacle::NotEdited))));
         }
-    };
-    let is_older = files.seen.contains(&hash(&json!(file)));
-    // Another node may have applied the edit. A node that was up to date returns to an older file on purpose.
-    let is_due = |path: &&String| {
-        matches!(source, Source::Client(_))
-            || file.get(*path) != latest(path) && (!is_older || own.fields.get(*path) == latest(path))
-    };
-    let edited = file.keys().chain(own.fields.keys()).filter(|path| file.get(*path) != own.fields.get(*path));
-    // Withdrawing a value that was never applied changes nothing.
-    let edited = edited.filter(|path| file.contains_key(*path) || !own.unapplied.contains(*path));
-    let unapplied =
-        own.unapplied.iter().filter(|path| file.get(*path) == own.fields.get(*path)).cloned().collect();
-    (edited.filter(is_due).cloned().collect(), AppliedFile { fields: file.clone(), unapplied })
-}
-
-/// Records the edits of a node's file that are in force.
-fn remember(files: &mut AppliedFiles, file: &Hashes, settled: &BTreeSet<String>) {
-    let id = hash(&json!(file));
-    if (files.latest.is_none() || !settled.is_empty()) && !files.seen.contains(&id) {
-        files.seen.insert(0, id);
-        files.seen.truncate(REMEMBERED_FILES);
     }
-    let latest = files.latest.get_or_insert_with(|| file.clone());
-    settled.iter().for_each(|path| copy(path, file, latest));
-}
-
-fn copy(path: &str, from: &Hashes, to: &mut Hashes) {
-    to.remove(path);
-    to.extend(from.get(path).map(|hash| (path.to_owned(), *hash)));
+    let captures: Vec<_> = found.iter_mut().filter(|(path, _)| path.starts_with("capture[")).collect();
+    if captures.iter().any(|(_, obstacle)| obstacle.is_some_and(|it| it != Obstacle::NotEdited)) {
+        captures.into_iter().for_each(|(_, obstacle)| *obstacle = obstacle.or(Some(Obstacle::OtherCapture)));
+    }
+    found
 }
 
 /// Returns whether omitting the field keeps its value.

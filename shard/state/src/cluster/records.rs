@@ -150,15 +150,20 @@ pub(super) struct AppliedFiles {
     pub(super) files: BTreeMap<String, AppliedFile>,
     /// The last edit of each field on any node.
     pub(super) latest: Option<BTreeMap<String, u64>>,
-    /// The hashes of the nodes' recent files, the newest first.
+    /// The hashes of the files that made the recent edits, the newest first.
     pub(super) seen: Vec<u64>,
+    /// The number of the newest of them.
+    pub(super) generation: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AppliedFile {
     pub(super) fields: BTreeMap<String, u64>,
-    /// The paths that have differed from the collection ever since the file was first read.
+    /// The hash of the file, and the generation that its node has reached.
+    pub(super) id: u64,
+    pub(super) generation: u64,
+    /// The paths that differ from the collection, and need a command.
     pub(super) unapplied: BTreeSet<String>,
 }
 

@@ -64,6 +64,24 @@ impl Fields {
         }
     }
 
+    /// Copies a field, and the rest of its item if that is missing here.
+    pub(super) fn take_from(&mut self, other: &Fields, path: &str) {
+        let missing =
+            split(path).filter(|_| self.is_orphan(path)).map(|(list, id, _)| format!("{list}[{id}]."));
+        for (path, value) in &other.0 {
+            if missing.as_ref().is_some_and(|item| path.starts_with(item)) {
+                self.set(path, value.clone());
+            }
+        }
+        self.set(path, other.get(path).clone());
+    }
+
+    /// Returns a description with only the top-level field that contains a path.
+    pub(super) fn section(&self, path: &str) -> Value {
+        let name = path.split(['.', '[']).next().unwrap_or(path);
+        json!({name: self.tree().get(name).cloned().unwrap_or_else(|| json!({}))})
+    }
+
     /// Returns whether the path belongs to an item of a list that does not exist.
     pub(super) fn is_orphan(&self, path: &str) -> bool {
         split(path).is_some_and(|(list, id, _)| {
@@ -73,15 +91,21 @@ impl Fields {
 
     /// Returns the hashes of the fields that are `given`, or differ from their defaults.
     pub(super) fn hashes(&self, given: &Fields) -> Hashes {
-        let defaults = serde_json::from_value(json!({"name": self.get("name"), "tombstones": {}}));
-        let defaults =
-            defaults.map(|it: CollectionDefinition| Fields::of_json(&json!(it))).unwrap_or_default();
+        // The default of the history depends on the captures.
+        let defaults = json!({"name": self.get("name"), "tombstones": {}, "capture": self.tree()["capture"]});
+        let defaults = serde_json::from_value(defaults)
+            .map(|it: CollectionDefinition| Fields::of_json(&json!(it.spec)))
+            .unwrap_or_default();
         let chosen =
             self.0.iter().filter(|(path, value)| value != defaults.get(path) || !given.get(path).is_null());
         chosen.map(|(path, value)| (path.clone(), hash(value))).collect()
     }
 
     pub(super) fn definition(&self) -> Result<CollectionDefinition, SpecError> {
+        serde_json::from_value(self.tree()).map_err(|error| SpecError::Invalid(error.to_string()))
+    }
+
+    fn tree(&self) -> Value {
         let (mut tree, mut items) = (json!({}), Vec::<((&str, &str), Value)>::new());
         for (path, value) in self.0.iter().filter(|(path, value)| !value.is_null() && !self.is_orphan(path)) {
             match split(path) {
@@ -96,7 +120,7 @@ impl Fields {
             tree[list] =
                 items.iter().filter(|((of, _), _)| *of == list).map(|(_, item)| item.clone()).collect();
         }
-        serde_json::from_value(tree).map_err(|error| SpecError::Invalid(error.to_string()))
+        tree
     }
 }
 

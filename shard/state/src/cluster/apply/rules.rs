@@ -6,6 +6,9 @@ use serde_json::Value;
 
 use super::fields::{Fields, split};
 
+/// A longer update, as with the definition of a ROS type, is not quoted in a remedy.
+const MAX_PATCH_BYTES: usize = 1000;
+
 /// Why a change is not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Obstacle {
@@ -48,13 +51,22 @@ impl Obstacle {
         }
     }
 
-    /// Returns the reason, and what makes the change.
-    pub(super) fn explain(self, collection: &str, to: &Value) -> (String, String) {
-        let update = format!("Run `odgm collection update {collection} --file FILE`");
+    /// Returns the reason, and what makes the change. `patch` is the body of an update that includes it.
+    pub(super) fn explain(self, collection: &str, patch: &Value) -> (String, String) {
+        // The escapes keep the text inside its quotes, for the shell and for the reader.
+        let text = patch.to_string().replace('\'', "\\u0027").replace('`', "\\u0060");
+        let update = match text.len() {
+            ..MAX_PATCH_BYTES => {
+                format!("Run `printf %s '{text}' | odgm collection update {collection} --file -`")
+            }
+            _ => format!(
+                "Edit the output of `odgm collection describe {collection}`, and pass it to `odgm collection update`"
+            ),
+        };
         let (reason, remedy) = match self {
             Obstacle::Repartition => (
                 "it needs a repartition".into(),
-                format!("Run `odgm collection repartition {collection} {to}`"),
+                format!("Run `odgm collection repartition {collection} {}`", patch["partitions"]),
             ),
             Obstacle::Fixed => (
                 "it is fixed at creation".into(),

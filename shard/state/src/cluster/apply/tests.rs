@@ -1,4 +1,6 @@
 use odgm_shard_protocol::object::NodeId;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::fields::{Fields, split};
@@ -120,7 +122,7 @@ fn every_field_takes_effect_or_names_its_command() {
             for it in plan.changes.iter().chain(&plan.unapplied) {
                 assert_eq!(stored.get(&it.field), expected.get(&it.field), "{it:?}");
                 assert!(
-                    is_applied || it.remedy.contains("`odgm ") && !it.reason.contains("cannot change"),
+                    is_applied || it.remedy.contains("odgm ") && !it.reason.contains("cannot change"),
                     "{it:?}"
                 );
                 changed.push(
@@ -161,7 +163,7 @@ fn only_an_edit_overrides_a_later_change() {
     // An edit, a node that is one edit behind, and a rollback.
     assert_eq!(
         [cluster.quota(1, 3), cluster.quota(3, 2), cluster.quota(1, 2)],
-        [(3, false), (3, false), (2, false)]
+        [(3, false), (3, true), (2, false)]
     );
 }
 
@@ -192,4 +194,49 @@ fn a_new_series_needs_a_command_and_a_blocked_edit_never_overrides_one() {
     assert!(cluster.read(1, file.clone()).changes.is_empty());
     cluster.record().spec.events.retain.count = 100;
     assert!(cluster.read(1, file).changes.is_empty());
+}
+
+#[test]
+fn nodes_that_lag_behind_edits_and_rollbacks_never_revert_a_command() {
+    for seed in 0..100 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::new(json!({"limits": {"objects": 1}}));
+        assert_eq!([2, 3].map(|node| cluster.quota(node, 1)), [(1, false); 2]);
+        // The first node reads each version of the file at once. The others read them later, and skip some.
+        let (mut versions, mut read, mut expected) = (vec![1], [0; 2], 1);
+        for step in 0..30 {
+            let quota = random.random_range(1..5);
+            match random.random_range(0..4) {
+                node @ (0 | 1) => {
+                    read[node] = random.random_range(read[node]..versions.len());
+                    cluster.quota(node as u64 + 2, versions[read[node]]);
+                }
+                2 if versions.last() != Some(&quota) => {
+                    versions.push(quota);
+                    cluster.quota(1, quota);
+                    expected = quota;
+                }
+                _ => (expected, cluster.record().spec.limits.objects) = (100 + step, Some(100 + step)),
+            }
+            assert_eq!(cluster.record().spec.limits.objects, Some(expected), "seed {seed}, step {step}");
+        }
+    }
+}
+
+#[test]
+fn an_edit_that_a_command_has_applied_can_be_taken_back() {
+    let file = |count: u64| json!({"events": {"retain": {"count": count}}});
+    let mut cluster = Cluster::new(file(900));
+    assert_eq!(cluster.read(1, file(500)).unapplied.len(), 1);
+    cluster.record().spec.events.retain.count = 500;
+    assert!(cluster.read(1, file(500)).unapplied.is_empty());
+    assert_eq!(cluster.read(1, file(900)).changes.len(), 1);
+}
+
+#[test]
+fn an_edit_of_an_index_that_a_command_has_removed_is_reported() {
+    let file = |path: &str| json!({"indexes": [{"name": "a", "path": path}]});
+    let mut cluster = Cluster::new(file("/a"));
+    cluster.record().spec.indexes.clear();
+    assert!(cluster.read(1, file("/b")).unapplied[0].remedy.contains(&file("/b").to_string()));
 }
