@@ -17,6 +17,7 @@ mod model;
 mod past;
 mod requests;
 mod rows;
+mod salvage;
 mod table;
 mod usage;
 
