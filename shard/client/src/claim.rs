@@ -1,8 +1,9 @@
 //! Work queues: claims the oldest unclaimed object of a collection's partitions.
 
-mod conflict;
+mod by_revision;
 mod held;
 mod search;
+mod target;
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::parameters::millis;
 
 pub use self::held::Claim;
-use self::held::Queue;
 use self::search::Wanted;
+use self::target::Queue;
 use super::collection::invalid;
 use super::lease::THIS_PROCESS;
 use super::{Collection, Result};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use odgm_shard_protocol::model::Condition;
+use odgm_shard_protocol::model::{ClaimToken, Condition};
 use odgm_shard_protocol::object::id::NameError;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::duration_text;
@@ -284,6 +284,12 @@ impl<W> Change<'_, W> {
     /// Applies the change only if the key has a value; otherwise it fails with `NOT_FOUND`.
     pub fn if_present(self) -> Self {
         self.only_if(Condition::Present)
+    }
+
+    /// Fails with `CONFLICT` unless the object has the claim with this [token](super::Claim::token). A worker records
+    /// its progress in this way: the value that it writes is no new job.
+    pub fn if_claim(self, token: u64) -> Self {
+        self.only_if(Condition::Revision(ClaimToken(token).encode()))
     }
 
     fn only_if(mut self, condition: Condition) -> Self {

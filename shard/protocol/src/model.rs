@@ -26,7 +26,9 @@ pub mod usage;
 pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
 pub use ancestor::Ancestor;
 pub use change::{Change, ChangeKind, Origin};
-pub use claim::{CLAIM_ENTRY, ClaimEntry, Ending, Failure, MAX_WAITERS, Retries, claim_key};
+pub use claim::{
+    CLAIM_ENTRY, ClaimEntry, ClaimToken, Ending, FREE_DELIVERIES, Failure, MAX_WAITERS, Retries, claim_key,
+};
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,
     StepDone, TxnDone, Upkeep,

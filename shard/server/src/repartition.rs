@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::tracker::ChangeTracker;
-use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
+use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner, Value};
 use odgm_shard_protocol::protocol::ShardAddress;
 
 use crate::replication::{MaintainedBy, ShardState};
@@ -182,6 +182,7 @@ impl Source {
         if let Some(mirrored) = counters.mirrored() {
             keys.iter_mut().try_for_each(|moved| mark_mirrored(&view, mirrored, moved))?;
         }
+        keys.extend(jobs_among(&view, &keys)?);
         let handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
         Ok(Round { handoffs, is_complete, mark: is_exact.then(|| Mark::of(&view)).transpose()? })
     }
@@ -294,6 +295,18 @@ fn mark_outdated(view: &ObjectView, moved: &mut MovedKey) -> Result<()> {
         *version |= MovedKey::OUTDATED;
     }
     Ok(())
+}
+
+fn jobs_among(view: &ObjectView, keys: &[MovedKey]) -> Result<Vec<MovedKey>> {
+    let mut jobs = Vec::new();
+    for key in keys.chunk_by(|one, next| one.key.object == next.key.object).map(|keys| &keys[0].key) {
+        jobs.extend(view.job_row(&key.object)?.map(|payload| MovedKey {
+            key: key.clone(),
+            value: Some((Value { payload, ..Value::default() }, 0, 0)),
+            numbers: Some((0, 0, MovedKey::JOB)),
+        }));
+    }
+    Ok(jobs)
 }
 
 fn current(view: &ObjectView, key: ObjectKey) -> Result<MovedKey> {

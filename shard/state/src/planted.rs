@@ -108,6 +108,10 @@ bugs! {
     KeepInheritance = "keep-inheritance",
     /// A claim that expires does not count as a failed attempt.
     ExpiryIsNoAttempt = "expiry-is-no-attempt",
+    /// The token of an earlier claim is accepted during a later one.
+    AcceptOldToken = "accept-old-token",
+    /// Every delivery of an item counts as its first.
+    UncountedDeliveries = "uncounted-deliveries",
     /// An item returns without a delay after a failed attempt.
     RetryAtOnce = "retry-at-once",
     /// The retry of a successful claim is told that the queue is empty.

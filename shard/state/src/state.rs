@@ -19,6 +19,7 @@ mod expiry;
 pub mod history;
 mod hold;
 pub mod index;
+mod job;
 #[doc(hidden)]
 pub mod layout;
 mod listing;
@@ -46,11 +47,11 @@ pub mod view;
 mod visibility;
 
 pub use odgm_shard_protocol::model::{
-    Accumulator, Aggregates, Batch, CLAIM_ENTRY, Change, ChangeKind, Check, CheckKind, ClaimEntry, Command,
-    Comparison, Condition, Done, Due, Ending, Evaluator, Exceeded, Failure, Filter, Gate, Handoff, Held,
-    IndexQuery, IndexSource, IndexSpec, LockRequest, MAX_WAITERS, Mode, Number, Operation, Operator, Outcome,
-    Pointer, Record, Refusal, Resource, Retain, Retries, Selection, Settings, Share, Step, StepDone, Terms,
-    TxnDone, Upkeep, Usage, change, command, selection, settings,
+    Accumulator, Aggregates, Batch, CLAIM_ENTRY, Change, ChangeKind, Check, CheckKind, ClaimEntry,
+    ClaimToken, Command, Comparison, Condition, Done, Due, Ending, Evaluator, Exceeded, Failure, Filter,
+    Gate, Handoff, Held, IndexQuery, IndexSource, IndexSpec, LockRequest, MAX_WAITERS, Mode, Number,
+    Operation, Operator, Outcome, Pointer, Record, Refusal, Resource, Retain, Retries, Selection, Settings,
+    Share, Step, StepDone, Terms, TxnDone, Upkeep, Usage, change, command, selection, settings,
 };
 pub use odgm_shard_protocol::model::{Origin, claim_key, handoff, outcome};
 

@@ -12,13 +12,14 @@ class HeldClaim {
 public:
     const Client client;
     const Item item;
-    const std::uint64_t attempt;
+    const std::uint64_t attempt, token;
 
     HeldClaim(Client sender, std::shared_ptr<Claimed> claimed, Item found, Duration ttl, Instant sent,
               const Cancel& cancel)
         : client(std::move(sender)),
           item(std::move(found)),
           attempt(claimed->attempt),
+          token(claimed->token),
           claimed_(std::move(claimed)),
           cancel_(cancel),
           lease_(client, ttl, sent) {}
@@ -37,11 +38,11 @@ public:
         lease_.keep(client, [this](const Client& sender) { renew(sender); });
     }
 
-    void renew(const Client& sender) {
+    void renew(const Client& sender, decltype(&Claimed::renew) request = &Claimed::renew) {
         check_not_forked();
         const auto sent = now();
         try {
-            claimed_->renew(sender, lease_.renewal({}));
+            std::invoke(request, *claimed_, sender, lease_.renewal({}));
         } catch (const Refused& error) {
             if (is_loss(error)) lease_.lose();
             throw;
@@ -84,18 +85,20 @@ public:
     const Item& item() const { return held_->item; }
     /// One more than the number of claims on this object that failed or expired.
     std::uint64_t attempt() const { return held_->attempt; }
+    /// Identifies the claim. A value that is written with `if_claim(token())` is no new job.
+    std::uint64_t token() const { return held_->token; }
     /// False once the claim has ended or a renewal was refused, and while no renewal has succeeded in time.
     bool held() const { return held_ && held_->is_held(); }
 
-    /// Restarts the time to live now, and thereby checks that the claim is still held.
-    void renew() { held_->renew(held_->client); }
-    /// Deletes the object. This succeeds for one claim of a value. A value that was put meanwhile stays as a new job.
+    /// Restarts the time to live now, and thereby checks that the claim and its value are still current.
+    void renew() { held_->renew(held_->client, &detail::Claimed::confirm); }
+    /// Deletes the object. A value that was put meanwhile stays as a new job, and this throws `CONFLICT`.
     void finish() { held_->finish(); }
     /// Like `finish`, but continues in the background if no node replies within 2 s, and ignores a lost claim.
     void finish_eventually() { held_->finish_eventually(); }
     /// Reports that the attempt failed. The object returns after a delay, or is set aside.
     void fail(const std::string& reason = "") { held_->fail(reason); }
-    /// Returns the object to its place in the queue at once. This does not count as an attempt.
+    /// Returns the object to the queue, at once in its first three deliveries. This does not count as an attempt.
     void release() { held_->release(); }
 
 private:

@@ -152,9 +152,7 @@ private:
             const auto claimed = send_recorded(partition);
             if (!claimed) return nullptr;
             auto item = waiter_.get(claimed->object);
-            // A claim on an object that has changed since could not be finished.
-            const bool is_current = item && item->revision == claimed->revision();
-            if (!is_current) claimed->reconcile(waiter_);
+            const bool is_current = item && claimed->is_current(waiter_, item->revision, options_.ttl);
             waiter_.check_cancel();
             const auto sent = unsettled_.extract(partition).mapped();
             for (const auto& ending : settle(claimed->object)) ending.continue_in_background(client_);

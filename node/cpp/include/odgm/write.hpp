@@ -5,7 +5,7 @@
 
 namespace odgm {
 
-/// A write takes at most one of the four conditions.
+/// A write takes at most one of the conditions.
 struct WriteOptions {
     /// Throws `CONFLICT` unless the object has this revision, 0 if it does not exist.
     std::optional<std::uint64_t> if_revision{};
@@ -23,6 +23,8 @@ struct WriteOptions {
     std::string encoding{}, attachment{};
     /// The request id. By default a random one is used for all retries of the call.
     std::string rid{};
+    /// Throws `CONFLICT` unless the object has the claim with this token. The written value is no new job.
+    std::optional<std::uint64_t> if_claim{};
 };
 
 // Shorthands for options that have only a condition.
@@ -30,6 +32,11 @@ inline WriteOptions if_revision(std::uint64_t revision) { return {revision}; }
 inline WriteOptions if_created(std::uint64_t revision) { return {std::nullopt, revision}; }
 inline WriteOptions if_absent() { return {std::nullopt, std::nullopt, true}; }
 inline WriteOptions if_present() { return {std::nullopt, std::nullopt, false, true}; }
+inline WriteOptions if_claim(std::uint64_t token) {
+    WriteOptions options;
+    options.if_claim = token;
+    return options;
+}
 
 namespace detail {
 
@@ -37,6 +44,7 @@ namespace detail {
 inline Request write_request(Parameters parameters, std::optional<Value> value, const WriteOptions& options) {
     if (options.if_revision) parameters["if_revision"] = std::to_string(*options.if_revision);
     if (options.if_created) parameters["if_created"] = std::to_string(*options.if_created);
+    if (options.if_claim) parameters["if_claim"] = std::to_string(*options.if_claim);
     if (options.if_absent) parameters["if_absent"] = "1";
     if (options.if_present) parameters["if_present"] = "1";
     if (options.incarnation) parameters["incarnation"] = *options.incarnation;

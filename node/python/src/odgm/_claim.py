@@ -45,7 +45,7 @@ class Claim:
 
     @property
     def finished(self) -> bool:
-        """Whether a node has confirmed that the claim is finished."""
+        """Whether a node has confirmed that this claim has deleted the object."""
         return self._held.is_finished
 
     @property
@@ -58,23 +58,28 @@ class Claim:
         """One more than the number of claims on this object that failed or expired."""
         return self._held.attempt
 
+    @property
+    def token(self) -> int:
+        """Identifies the claim. A value that is written with `if_claim=token` is no new job."""
+        return self._held.token
+
     def json(self) -> Any:
         """Parses the value of the object as JSON."""
         return self.item.json()
 
     async def renew(self) -> None:
-        """Restarts the time to live of the claim now, and thereby checks that it is still held."""
-        await self._held.renew(self._held.client.timeout)
+        """Restarts the time to live of the claim now, and thereby checks that it and its value are still current."""
+        await self._held.confirm(self._held.client.timeout)
 
     async def finish(self, *steps: Step) -> None:
         """Deletes the object. Of all callers that ever claim a value, this succeeds for one.
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
-        A value that was put meanwhile stays as a new job. With `steps`, that raises `Conflict`.
+        A value that was put meanwhile stays as a new job, and this raises `Conflict`.
         """
         self._end()
         try:
-            await self._held.finish(steps).complete()
+            await self._held.finish(steps, must_delete=True).complete()
         except Exception as error:
             self._has_ended = isinstance(error, OutcomeUnknown)
             raise
@@ -82,10 +87,10 @@ class Claim:
     async def finish_eventually(self) -> None:
         """Like `finish`, but continues in the background if no node replies within 2 s, and only logs errors."""
         self._end()
-        await self._held.finish(()).hurry()
+        await self._held.finish((), must_delete=False).hurry()
 
     async def release(self) -> None:
-        """Returns the object to its place in the queue at once. This does not count as an attempt."""
+        """Returns the object to the queue, at once in its first three deliveries. This does not count as an attempt."""
         self._end()
         await self._held.give_back(None).complete()
 
@@ -116,7 +121,7 @@ class Claim:
             await held.give_back(repr(raised) if has_failed else None).hurry()
             return None
         try:
-            await held.finish(()).complete(unless=held.has_other_work if self._is_of_loop else None)
+            await held.finish((), must_delete=False).complete(unless=held.has_other_work if self._is_of_loop else None)
         except Error as error:
             if not (self._is_of_loop and (isinstance(error, Conflict | Compacted) or is_undecided(error))):
                 raise

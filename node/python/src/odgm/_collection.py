@@ -47,6 +47,8 @@ class WriteOptions(TypedDict, total=False):
     """Raises `Exists` if the key has a value. Not for `delete` and `touch`."""
     if_present: bool
     """Raises `NotFound` if the key has no value."""
+    if_claim: int
+    """Raises `Conflict` unless the object has the claim with this `token`. The written value is no new job."""
     incarnation: str
     """Raises `Compacted` if revisions have restarted since the read that returned this incarnation."""
     rid: str | None
@@ -56,7 +58,7 @@ class WriteOptions(TypedDict, total=False):
 def _check_options(options: WriteOptions) -> None:
     if unknown := options.keys() - WriteOptions.__annotations__.keys():
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-    for condition in "if_revision", "if_created":
+    for condition in "if_revision", "if_created", "if_claim":
         # Ignoring `None` would turn a conditional write into an unconditional one.
         if type(revision := options.get(condition, 0)) in (bool, type(None)):
             raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")

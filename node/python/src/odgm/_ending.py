@@ -44,12 +44,12 @@ class Ending:
         finally:
             self.continue_in_background()
 
-    async def hurry(self) -> None:
+    async def hurry(self, timeout: float = CLEANUP_TIMEOUT) -> None:
         """Waits only briefly, and only once per outage. The request then continues. Errors are logged."""
         channel = self._client.channel
         try:
             with self._logging_errors():
-                if not channel.shutdown.is_in_outage and await self._try(CLEANUP_TIMEOUT) is not None:
+                if not channel.shutdown.is_in_outage and await self._try(timeout) is not None:
                     channel.shutdown.is_in_outage = True
         finally:
             self.continue_in_background()

@@ -214,9 +214,10 @@ class Lock:
 
         If another task is waiting in `acquire`, that call ends without the lock.
         """
-        await self._release(is_unwinding=False)
+        await self._release(None)
 
-    async def _release(self, *, is_unwinding: bool) -> None:
+    async def _release(self, timeout: float | None) -> None:
+        """After `timeout`, the release continues in the background."""
         with self._mutex:
             if (contender := self._contender) is not None:
                 contender.has_left = True
@@ -225,7 +226,8 @@ class Lock:
         elif (grant := self._grant) is not None and not grant.is_released:
             self._in_use.release()
             ending = grant.release()
-            await (ending.hurry() if is_unwinding or grant.is_lost else ending.complete())
+            timeout = CLEANUP_TIMEOUT if grant.is_lost else timeout
+            await (ending.complete() if timeout is None else ending.hurry(min(timeout, self._target.client.timeout)))
 
     def _granted(self) -> Grant:
         if self._grant is None:
@@ -244,7 +246,7 @@ class Lock:
         # The block was protected to its end even if the lock expires while an outage delays the release.
         held_until = self._grant.held_until if self._grant is not None and self.held else math.inf
         try:
-            await self._release(is_unwinding=kind is not None)
+            await self._release(math.inf if kind is None else CLEANUP_TIMEOUT)
         except Error as error:
             _log.warning("failed to release %s, which expires by itself: %s", self._target, error)
         if kind is None and self.lost and _uptime.now() < held_until:

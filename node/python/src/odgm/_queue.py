@@ -22,7 +22,7 @@ from ._channel import closed
 from ._claim import Claim
 from ._client import Client
 from ._ending import Ending
-from ._errors import Error, InvalidKey, NotFound, OutcomeUnknown, Refused, WrongPartition
+from ._errors import Conflict, Error, InvalidKey, NotFound, OutcomeUnknown, Refused, WrongPartition
 from ._failover import is_served
 from ._held import Held
 from ._values import Item
@@ -151,10 +151,11 @@ class Search:
                 self._unsettled.pop(partition, None)
                 return None
             item = await self._get(held.key)
-            if item is None or item.revision != held.revision:
-                # A claim on an object that has changed since could not be finished.
-                await held.release_once(self._client.timeout)
-                item = None
+            if item is None or item.revision != held.token:
+                try:
+                    await held.confirm(self._client.timeout)
+                except (Conflict, NotFound):
+                    item = None
             elif _uptime.now() - sent >= self._ttl / 3:
                 # After an outage, the time of the grant is unknown.
                 with contextlib.suppress(Error):

@@ -27,6 +27,8 @@ class Check:
     """The key has exactly the bytes that `put` stores for this value."""
     absent: bool | None = None
     """Whether the entry, or the whole object, is absent."""
+    claim: int | None = None
+    """The object has the claim with this token, and still has the claimed value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +151,7 @@ def _check(check: Check) -> dict[str, object]:
         created_revision=check.created_revision,
         value=value,
         absent=check.absent,
+        claim=check.claim,
     )
 
 

@@ -3,32 +3,20 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use odgm_shard_protocol::model::{ClaimEntry, claim_key};
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
+use odgm_shard_protocol::model::{ClaimToken, claim_key};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::command::MAX_HOLDER_BYTES;
-use odgm_shard_protocol::protocol::parameters::duration_text;
 use odgm_shard_protocol::protocol::reply::decode_claimed;
-use odgm_shard_protocol::protocol::{Body, Code};
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::session::Sample;
 use odgm_transport::uptime;
 
-use super::conflict::{Cause, Stamp, cause};
+use super::by_revision::ByRevision;
+use super::target::{Action, Queue, Target};
 use crate::lease::{CLEANUP_TIMEOUT, Ending, Lease, RETRY_DELAY, validity};
-use crate::write::Request;
-use crate::{ClientError, Consistency, Found, GridClient, Result, wire};
-
-/// How often an outdated entry `claim` is deleted in vain, while its object keeps changing, before it may expire.
-const MAX_RACES: usize = 5;
-
-#[derive(Debug, Clone)]
-pub(super) struct Queue {
-    pub(super) client: Arc<GridClient>,
-    pub(super) collection: CollectionName,
-    pub(super) ttl: Duration,
-}
+use crate::{ClientError, Found, GridClient, Result, wire};
 
 /// A claimed object. Its methods fail with `CONFLICT` if the claim has ended, for example because it has expired.
 ///
@@ -55,26 +43,32 @@ impl Claim {
 
     /// Returns which attempt this is: one more than the number of claims that failed or expired.
     pub fn attempt(&self) -> u64 {
-        self.held.attempt
+        self.held.target.attempt
+    }
+
+    /// Returns the token for [`Change::if_claim`](crate::Change::if_claim). Before cluster format 8, nodes accept none.
+    pub fn token(&self) -> u64 {
+        self.held.token
     }
 
     /// Returns false once a renewal was refused or the client is closed, and while no renewal has succeeded in time.
     pub fn is_held(&self) -> bool {
-        let Queue { client, ttl, .. } = &self.held.queue;
+        let Queue { client, ttl, .. } = &self.held.target.queue;
         let is_recent = |sent| uptime::now().saturating_sub(sent) < validity(*ttl);
         self.held.state().sent.is_some_and(is_recent) && !client.closing.is_cancelled()
     }
 
-    /// Restarts the time to live of the claim now, and thereby checks that it is still held.
+    /// Restarts the time to live of the claim now, and thereby checks that it is still held. If the value has been
+    /// replaced, this ends the claim with `CONFLICT`.
     ///
     /// # Errors
     /// As [`GridClient::put`].
     pub async fn renew(&mut self) -> Result<()> {
-        self.held.renew(&self.held.queue.client).await
+        self.held.confirm().await
     }
 
     /// Deletes the object. Of all callers that ever claim a value, this succeeds for one. A value that was put
-    /// meanwhile stays as a new job.
+    /// meanwhile stays as a new job, and this fails with `CONFLICT`.
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -89,7 +83,7 @@ impl Claim {
         }
     }
 
-    /// Returns the object to its place in the queue at once. This does not count as an attempt.
+    /// Returns the object to the queue, at once in its first three deliveries. This does not count as an attempt.
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -108,20 +102,17 @@ impl Claim {
     }
 }
 
-/// A granted claim. Its requests have the revision of the object as their condition, and may run concurrently.
+/// A granted claim. Its requests may run concurrently.
 #[derive(Debug)]
 pub(super) struct Held {
-    queue: Queue,
-    key: ObjectKey,
-    incarnation: [u8; 16],
-    attempt: u64,
+    target: Target,
+    token: u64,
+    by_revision: Option<ByRevision>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct State {
-    /// The last known change of the entry `claim`.
-    known: Stamp,
     /// When the last successful request was sent. `None` after a renewal was refused.
     sent: Option<Duration>,
     is_replaced: bool,
@@ -131,28 +122,31 @@ impl Held {
     pub(super) fn new(queue: Queue, reply: Sample, sent: Duration) -> Result<Self> {
         let claimed = decode_claimed(&reply)
             .ok_or_else(|| ClientError::Malformed("invalid reply to a claim".to_owned()))?;
-        let reply = Found::read(reply)?;
+        let (reply, key) = (Found::read(reply)?, ObjectKey { object: claimed.object, entry: None });
         Ok(Held {
-            queue,
-            key: ObjectKey { object: claimed.object, entry: None },
-            incarnation: reply.incarnation,
-            attempt: claimed.done.attempt(),
-            state: Mutex::new(State { known: Stamp::of(&reply), sent: Some(sent), is_replaced: false }),
+            target: Target { queue, key, incarnation: reply.incarnation, attempt: claimed.done.attempt() },
+            token: reply.revision,
+            by_revision: claimed.done.claim_token().is_none().then(|| ByRevision::new(&reply)),
+            state: Mutex::new(State { sent: Some(sent), is_replaced: false }),
         })
     }
 
     pub(super) fn id(&self) -> &ObjectId {
-        &self.key.object
+        &self.target.key.object
     }
 
-    /// Reads the object. Returns `None` if it has changed since the claim, which could then not be finished.
+    /// Reads the object. Returns `None` if the claim has already ended, or its value was replaced.
     pub(super) async fn read(self, renews: bool) -> Result<Option<Claim>> {
-        let Queue { client, ttl, .. } = self.queue.clone();
-        let found = self.find(&client, &self.key).await?;
-        let Some(found) = found.filter(|found| found.revision == self.state().known.revision) else {
-            self.reconcile(&client).await?;
-            return Ok(None);
-        };
+        let Queue { client, ttl, .. } = self.target.queue.clone();
+        let Some(found) = self.target.find(&client, &self.target.key).await? else { return Ok(None) };
+        if found.revision != self.token {
+            match self.confirm().await {
+                Err(error) if matches!(error.code(), Some(Code::Conflict | Code::NotFound)) => {
+                    return Ok(None);
+                }
+                confirmed => confirmed?,
+            }
+        }
         let held = Arc::new(self);
         let renewals = if renews { held.clone().keep().boxed() } else { std::future::ready(()).boxed() };
         let shared = held.clone();
@@ -163,19 +157,21 @@ impl Held {
         Ok(Some(Claim { found, held, lease }))
     }
 
-    /// Succeeds too if the value was replaced, because nothing of the claimed job is left then.
+    /// A release or a failure succeeds too if the value was replaced, because nothing of the claimed job is left then.
     pub(super) async fn end(&self, mut ending: Ending, rid: &str) -> Result<()> {
+        let is_finish = matches!(ending, Ending::Finish);
         loop {
             let (key, op, payload) = match ending {
                 Ending::Release => (claim_key(self.id()), "delete", None),
-                Ending::Finish => (self.key.clone(), "delete", None),
-                Ending::Fail(reason) => (self.key.clone(), "fail", Some(reason)),
+                Ending::Finish => (self.target.key.clone(), "delete", None),
+                Ending::Fail(reason) => (self.target.key.clone(), "fail", Some(reason)),
             };
-            let Err(error) = self.send(&self.queue.client, &key, op, payload, rid).await else {
+            let Err(error) = self.send(&self.target.queue.client, Action { key, op, payload }, rid).await
+            else {
                 return Ok(());
             };
             ending = match error.code() {
-                Some(Code::Conflict) if self.state().is_replaced => return Ok(()),
+                Some(Code::Conflict) if self.state().is_replaced && !is_finish => return Ok(()),
                 Some(Code::Unsupported | Code::InvalidParameter) if op == "fail" => Ending::Release,
                 _ => return Err(error),
             };
@@ -184,90 +180,51 @@ impl Held {
 
     /// Renews the claim after each third of its time to live, until that is refused.
     async fn keep(self: Arc<Self>) {
-        let client = self.queue.client.for_renewals(self.queue.ttl);
+        let Queue { client, ttl, .. } = &self.target.queue;
+        let client = client.for_renewals(*ttl);
         while let Some(sent) = self.state().sent {
-            uptime::sleep_until(sent.saturating_add(self.queue.ttl / 3)).await;
+            uptime::sleep_until(sent.saturating_add(*ttl / 3)).await;
             if self.renew(&client).await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    async fn renew(&self, client: &GridClient) -> Result<()> {
-        let sent = uptime::now();
-        let reply = self.send(client, &claim_key(self.id()), "touch", None, &wire::generated_rid()).await;
-        let mut state = self.state.lock().unpoisoned();
-        if reply.as_ref().is_err_and(|error| !error.is_temporary()) {
-            state.sent = None;
+    /// Renews the claim, or ends it if its value was replaced.
+    async fn confirm(&self) -> Result<()> {
+        let reply = self.renew(&self.target.queue.client).await?;
+        if reply.payload.as_deref() != Some(ClaimToken::REPLACED.as_bytes()) {
+            return Ok(());
         }
-        state.known = state.known.max(Stamp::of(&Found::read(reply?)?));
-        state.sent = Some(sent);
-        Ok(())
+        *self.state.lock().unpoisoned() = State { sent: None, is_replaced: true };
+        self.end(Ending::Release, &wire::generated_rid()).await?;
+        let refusal = Refusal::new(Code::Conflict, "the claimed value was replaced").with("replaced", true);
+        Err(ClientError::Refused(refusal.with("revision", Found::read(reply)?.revision)))
     }
 
-    /// Repeats a request whose revision was outdated by a renewal of this claim.
-    async fn send(
-        &self,
-        client: &GridClient,
-        key: &ObjectKey,
-        op: &str,
-        payload: Option<Bytes>,
-        rid: &str,
-    ) -> Result<Sample> {
-        loop {
-            let revision = self.state().known.revision;
-            let request = self.request(op, revision, payload.clone());
-            let rid = format!("{rid}-{revision}");
-            let reply = Box::pin(client.command(&self.queue.collection, key, request, &rid)).await;
-            if reply.as_ref().err().and_then(ClientError::code) != Some(Code::Conflict) {
-                return reply;
-            }
-            self.reconcile(client).await?;
-            if self.state().known.revision == revision {
-                return reply;
-            }
+    async fn renew(&self, client: &GridClient) -> Result<Sample> {
+        let (sent, touch) = (uptime::now(), Action { key: claim_key(self.id()), op: "touch", payload: None });
+        let reply = self.send(client, touch, &wire::generated_rid()).await;
+        if !reply.as_ref().is_err_and(ClientError::is_temporary) {
+            self.state.lock().unpoisoned().sent = reply.is_ok().then_some(sent);
         }
+        reply
     }
 
-    /// Learns of a renewal whose reply was lost, or offers a new value to the workers.
-    async fn reconcile(&self, client: &GridClient) -> Result<()> {
-        let key = claim_key(self.id());
-        for _ in 0..MAX_RACES {
-            let Some(entry) = self.find(client, &key).await? else { break };
-            let Some(value) = self.find(client, &self.key).await? else { break };
-            match cause(self.state().known, Stamp::of(&entry), Stamp::of(&value)) {
-                Cause::Lost => break,
-                Cause::Renewed => {
-                    self.state.lock().unpoisoned().known = Stamp::of(&entry);
-                    break;
-                }
-                Cause::Replaced => {}
+    async fn send(&self, client: &GridClient, action: Action, rid: &str) -> Result<Sample> {
+        let reply = match &self.by_revision {
+            // A search ends a claim with the id by which it got it.
+            None => {
+                self.target
+                    .send(client, &action, ("if_claim", self.token), &format!("{rid}-{}", self.token))
+                    .await
             }
-            let is_new = !std::mem::replace(&mut self.state.lock().unpoisoned().is_replaced, true);
-            if is_new {
-                tracing::warn!(object = %self.id(), "a claimed object was written; its new value is a new job");
-            }
-            let outdated =
-                if is_new && self.attempt > 1 { ClaimEntry::Attempts.key(self.id()) } else { key.clone() };
-            let (request, rid) = (self.request("delete", entry.revision, None), wire::generated_rid());
-            match Box::pin(client.command(&self.queue.collection, &outdated, request, &rid)).await {
-                Ok(_) if outdated == key => break,
-                Err(error) if error.code() != Some(Code::Conflict) => return Err(error),
-                _ => {}
-            }
+            Some(by_revision) => Box::pin(by_revision.send(client, &self.target, &action, rid)).await,
+        };
+        if matches!(&reply, Err(ClientError::Refused(refusal)) if refusal.facts.contains_key("replaced")) {
+            self.state.lock().unpoisoned().is_replaced = true;
         }
-        Ok(())
-    }
-
-    async fn find(&self, client: &GridClient, key: &ObjectKey) -> Result<Option<Found>> {
-        Box::pin(client.find(&self.queue.collection, key, Consistency::Strongest)).await
-    }
-
-    fn request(&self, op: &str, revision: u64, payload: Option<Bytes>) -> Request {
-        let mut parameters = vec![("op", op.to_owned()), ("if_revision", revision.to_string())];
-        parameters.extend((op == "touch").then(|| ("ttl", duration_text(self.queue.ttl))));
-        Request { parameters, body: Body { payload, ..Body::default() }, wait: Duration::ZERO }
-            .in_incarnation(self.incarnation)
+        reply
     }
 
     fn state(&self) -> State {

@@ -14,7 +14,8 @@ use odgm_shard_protocol::protocol::{Body, Code, Plane};
 use odgm_transport::session::Call;
 use odgm_transport::uptime;
 
-use super::held::{Claim, Held, Queue};
+use super::held::{Claim, Held};
+use super::target::Queue;
 use crate::attempt::Attempt;
 use crate::failover::is_served;
 use crate::lease::{Ending, closed, until_decided};

@@ -14,6 +14,36 @@ pub const MAX_WAITERS: usize = 1000;
 /// Number of times that the delay doubles. Changing it requires a new format.
 const DOUBLINGS: u64 = 8;
 
+/// The deliveries after which an item still returns to its place. Changing it requires a new format.
+pub const FREE_DELIVERIES: u64 = 3;
+
+/// Like `DOUBLINGS`, for an item that returns without a failure.
+const RETURN_DOUBLINGS: u64 = 5;
+
+/// Identifies a claim: the revision of its grant.
+///
+/// A command has it in place of the required revision, with a bit that no revision has. A replica that knows no tokens
+/// therefore refuses the command, as does one whose claim has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClaimToken(pub u64);
+
+impl ClaimToken {
+    const BIT: u64 = 1 << 63;
+
+    /// The payload of the reply to a renewal, if the claimed value has been replaced.
+    pub const REPLACED: &str = "replaced";
+
+    /// Returns the token that a required revision stands for, if any.
+    pub fn decode(revision: u64) -> Option<Self> {
+        revision.checked_sub(Self::BIT).map(ClaimToken)
+    }
+
+    /// The inverse of [`ClaimToken::decode`].
+    pub fn encode(self) -> u64 {
+        self.0 | Self::BIT
+    }
+}
+
 /// Returns the key of an object's claim.
 pub fn claim_key(object: &ObjectId) -> ObjectKey {
     ClaimEntry::Held.key(object)
@@ -102,6 +132,12 @@ impl Retries {
         let is_excused = attempt == 1 && ending == Ending::Expired;
         let factor = if is_excused { 0 } else { 1 << attempt.saturating_sub(1).min(DOUBLINGS) };
         Some(self.delay_ms.saturating_mul(factor))
+    }
+
+    /// Returns the delay of an item that is released or replaced in this delivery, in milliseconds.
+    pub fn delay_after_return(self, delivery: u64) -> u64 {
+        let first = self.delay_ms.min(Retries::default().delay_ms);
+        delivery.checked_sub(FREE_DELIVERIES + 1).map_or(0, |repeats| first << repeats.min(RETURN_DOUBLINGS))
     }
 
     /// Returns the parameters of a claim. Defaults are omitted, because earlier versions reject them.

@@ -16,7 +16,7 @@ pub enum Condition {
     /// No precondition.
     #[default]
     None,
-    /// The object has this revision.
+    /// The object has this revision, or the claim that it [stands for](super::ClaimToken).
     Revision(u64),
     /// The key has no value.
     Absent,
@@ -265,6 +265,8 @@ pub enum Upkeep {
     ShareChunks,
     /// Marks the captured values with these commit times as outdated. Requires that all nodes read `OUTDATED_VALUES`.
     MarkOutdated(Vec<(ObjectKey, u64)>),
+    /// From now on, claims have tokens, and deliveries are counted. Requires that all nodes read `CLAIM_TOKENS`.
+    TrackClaims,
 }
 
 /// A command as submitted by a client.

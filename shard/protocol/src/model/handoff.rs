@@ -92,6 +92,8 @@ impl MovedKey {
     pub const FOREIGN: u64 = 1 << 61;
     /// The bit of the version that marks an outdated captured value.
     pub const OUTDATED: u64 = 1 << 60;
+    /// The version of an item that is no key, but has the state of its object in the work queue as its payload.
+    pub const JOB: u64 = 1 << 59;
 
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::model::ClaimToken;
 use crate::model::Exceeded;
 use crate::object::ObjectId;
 
@@ -32,7 +33,8 @@ pub struct Done {
     pub expires_unix_ms: u64,
     /// The commit time, NTP64.
     pub time: u64,
-    /// The new value of an increment, the fencing token of a lock, or the attempt of a claim after the first.
+    /// The new value of an increment, the fencing token of a lock, or the attempt of a claim. A claim without a
+    /// token omits a first attempt, and one with a token precedes the number with `+`.
     pub value: Option<Bytes>,
 }
 
@@ -40,6 +42,19 @@ impl Done {
     /// Returns which attempt a claim is, starting at 1.
     pub fn attempt(&self) -> u64 {
         self.value.as_ref().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()).unwrap_or(1)
+    }
+
+    /// Returns the token of a claim, if its partition tracks claims.
+    pub fn claim_token(&self) -> Option<ClaimToken> {
+        self.value.as_ref()?.starts_with(b"+").then_some(ClaimToken(self.revision))
+    }
+
+    /// Returns the result of a claim.
+    #[must_use]
+    pub fn of_claim(self, attempt: u64, has_token: bool) -> Self {
+        let value =
+            if has_token { Some(format!("+{attempt}")) } else { (attempt > 1).then(|| attempt.to_string()) };
+        Done { value: value.map(Bytes::from), ..self }
     }
 }
 
@@ -80,7 +95,8 @@ pub enum Refusal {
     },
     /// The object has a different revision.
     Conflict {
-        /// The current revision; 0 if the object does not exist.
+        /// The current revision; 0 if the object does not exist. It is encoded like a [`ClaimToken`] if the claim of the
+        /// command is valid, but its value has been replaced.
         revision: u64,
     },
     /// The value to increment is not a decimal i64, or the sum would overflow.

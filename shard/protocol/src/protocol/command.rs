@@ -9,7 +9,9 @@ use super::limits::{check_encoding, within};
 use super::parameters::{self, MAX_TIMEOUT, ParameterParser, hex_16, millis};
 use super::refusal::Refusal;
 use super::txn;
-use crate::model::{Command, Condition, Fence, LockRequest, Operation, Retries, Step, Takeover, patch};
+use crate::model::{
+    ClaimToken, Command, Condition, Fence, LockRequest, Operation, Retries, Step, Takeover, patch,
+};
 use crate::object::{ObjectKey, Value};
 use crate::text;
 
@@ -212,6 +214,7 @@ fn condition(parser: &mut ParameterParser, op: &str) -> Result<Condition, Refusa
     let may_create = !matches!(op, "delete" | "touch");
     let given = [
         parser.number("if_revision")?.map(Condition::Revision),
+        claim(parser)?.map(Condition::Revision),
         parser.number("if_created")?.map(Condition::Created),
         (may_create && parser.flag("if_absent")?).then_some(Condition::Absent),
         parser.flag("if_present")?.then_some(Condition::Present),
@@ -220,20 +223,28 @@ fn condition(parser: &mut ParameterParser, op: &str) -> Result<Condition, Refusa
     match (given.next(), given.next()) {
         (condition, None) => Ok(condition.unwrap_or_default()),
         _ => Err(Refusal::parameter(
-            "if_revision, if_created, if_absent and if_present are mutually exclusive",
+            "if_claim, if_revision, if_created, if_absent and if_present are mutually exclusive",
         )),
     }
+}
+
+fn claim(parser: &mut ParameterParser) -> Result<Option<u64>, Refusal> {
+    Ok(parser.number("if_claim")?.map(|token| ClaimToken(token).encode()))
 }
 
 fn failure(mut parser: ParameterParser, key: ObjectKey, body: Body) -> Result<Operation, Refusal> {
     if key.entry.is_some() {
         return Err(Refusal::key("op=fail needs the claimed object, not an entry"));
     }
-    let revision = parser.number("if_revision")?;
+    let revision = match claim(&mut parser)? {
+        None => parser.number("if_revision")?,
+        claim => claim,
+    };
     parser.finish("op=fail")?;
     no_attachment("fail", &body)?;
-    let revision = revision
-        .ok_or_else(|| Refusal::parameter("if_revision is missing, expected the revision of the claim"))?;
+    let revision = revision.ok_or_else(|| {
+        Refusal::parameter("if_revision is missing, expected the revision of the claim, or if_claim")
+    })?;
     let reason = body.payload.unwrap_or_default();
     within("the reason", reason.len(), MAX_HOLDER_BYTES)?;
     Ok(Operation::Fail { key, revision, reason: String::from_utf8_lossy(&reason).into_owned() })

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::command::Body;
 use super::refusal::JSON;
 use super::{bulk, parameters, txn};
-use crate::model::{Command, Condition, LockRequest, Operation, Retries, Step};
+use crate::model::{ClaimToken, Command, Condition, LockRequest, Operation, Retries, Step};
 use crate::object::Value;
 
 /// A command as a client sends it.
@@ -68,7 +68,11 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
 pub fn condition_parameter(condition: &Condition) -> Option<Pair> {
     match condition {
         Condition::None => None,
-        Condition::Revision(revision) => Some(("if_revision", revision.to_string())),
+        // No partition reaches the upper half of the tokens, so such a number remains a revision that never matches.
+        Condition::Revision(revision) => Some(match ClaimToken::decode(*revision) {
+            Some(ClaimToken(token)) if token < 1 << 62 => ("if_claim", token.to_string()),
+            _ => ("if_revision", revision.to_string()),
+        }),
         Condition::Created(revision) => Some(("if_created", revision.to_string())),
         Condition::Absent => Some(("if_absent", "1".to_owned())),
         Condition::Present => Some(("if_present", "1".to_owned())),

@@ -250,6 +250,12 @@ impl From<model::Refusal> for Refusal {
                 Refusal::new(Code::Exists, "the key already has a value").with("revision", revision)
             }
             model::Refusal::Conflict { revision } => {
+                if let Some(model::ClaimToken(revision)) = model::ClaimToken::decode(revision) {
+                    let message = "the claimed value was replaced, and the new one stays in the queue";
+                    return Refusal::new(Code::Conflict, message)
+                        .with("revision", revision)
+                        .with("replaced", true);
+                }
                 let message = match revision {
                     0 => "the object does not exist".to_owned(),
                     revision => format!("the object is at revision {revision}"),

@@ -249,6 +249,9 @@ impl ReplyEncoder {
         if done.attempt() > 1 {
             payload["attempt"] = done.attempt().into();
         }
+        if let Some(token) = done.claim_token() {
+            payload["token"] = token.0.into();
+        }
         let numbers = [
             done.revision,
             done.created_revision,
@@ -346,6 +349,6 @@ pub fn decode_txn(sample: &Sample) -> Option<TxnDone> {
 pub fn decode_claimed(sample: &Sample) -> Option<StepDone> {
     let reply: serde_json::Value = serde_json::from_slice(sample.payload.as_deref()?).ok()?;
     let object = ObjectId::parse(reply["object"].as_str()?).ok()?;
-    let value = reply["attempt"].as_u64().map(|attempt| attempt.to_string().into());
-    Some(StepDone { object, done: Done { value, ..decode_done(sample)? } })
+    let done = decode_done(sample)?.of_claim(reply["attempt"].as_u64().unwrap_or(1), reply["token"].is_u64());
+    Some(StepDone { object, done })
 }

@@ -20,7 +20,7 @@ use super::keys::{ShardAddress, wrong_partition};
 use super::limits::{check_encoding, within};
 use super::parameters::{DURATION, duration, millis, shown, ttl_or_none_text};
 use super::refusal::Refusal;
-use crate::model::{Check, CheckKind, Operation, Step, patch};
+use crate::model::{Check, CheckKind, ClaimToken, Operation, Step, patch};
 use crate::object::{EntryName, ObjectId, ObjectKey, Partitioner, Value};
 use crate::text;
 
@@ -121,7 +121,9 @@ impl Parser<'_> {
     fn check_owner(&self, object: &ObjectId) -> Result<(), Refusal> {
         let owner = self.partitioner.partition(object, self.shard.partitions);
         if owner != self.shard.partition {
-            return Err(wrong_partition(object, owner).with("object", object.as_str()));
+            let mut refusal = wrong_partition(object, owner).with("object", object.as_str());
+            refusal.message += "; a transaction needs one partition, which ids share if the collection has partition_by and they begin alike";
+            return Err(refusal);
         }
         Ok(())
     }
@@ -142,7 +144,13 @@ impl Parser<'_> {
 
     fn check(&self, check: CheckJson) -> Result<Check, Refusal> {
         let key = self.key(&check.object, check.entry.as_deref())?;
-        let kind = match (check.revision, check.created_revision, check.absent, check.value) {
+        let revision = match (check.revision, check.claim) {
+            (Some(_), Some(_)) => {
+                return Err(Refusal::parameter("a check cannot have both revision and claim"));
+            }
+            (revision, claim) => revision.or_else(|| Some(ClaimToken(claim?).encode())),
+        };
+        let kind = match (revision, check.created_revision, check.absent, check.value) {
             (Some(revision), None, None, None) => CheckKind::Revision(revision),
             (None, Some(revision), None, None) => CheckKind::Created(revision),
             (None, None, Some(true), None) => CheckKind::Absent,
@@ -151,7 +159,7 @@ impl Parser<'_> {
             _ => {
                 let object = shown(&check.object);
                 let message = format!(
-                    "the check of {object} must have one of revision, created_revision, absent, value"
+                    "the check of {object} must have one of revision, created_revision, absent, value, claim"
                 );
                 return Err(Refusal::parameter(message));
             }
@@ -258,8 +266,15 @@ fn names(key: &ObjectKey) -> (String, Option<String>) {
 pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Bytes {
     let check = |check: &Check| {
         let (object, entry) = names(&check.key);
-        let mut json =
-            CheckJson { object, entry, revision: None, created_revision: None, absent: None, value: None };
+        let mut json = CheckJson {
+            object,
+            entry,
+            revision: None,
+            created_revision: None,
+            claim: None,
+            absent: None,
+            value: None,
+        };
         match &check.kind {
             CheckKind::Revision(revision) => json.revision = Some(*revision),
             CheckKind::Created(revision) => json.created_revision = Some(*revision),

@@ -15,7 +15,9 @@ use tokio::sync::watch;
 
 use super::budget::{Budget, Limits};
 use crate::Result;
-use crate::cluster::program::{BOUNDED_COMMANDS, ERAS, MARKED_LOCKS, REPLACED_VALUES, SHARED_CHUNKS};
+use crate::cluster::program::{
+    BOUNDED_COMMANDS, CLAIM_TOKENS, ERAS, MARKED_LOCKS, REPLACED_VALUES, SHARED_CHUNKS,
+};
 use crate::replication::{ShardState, ShardStatus};
 use crate::state::{Command, Operation, Upkeep};
 
@@ -33,7 +35,7 @@ pub(super) struct ShareProposer {
 }
 
 /// The term and the commands of the last proposal. Another leader may have proposed a different share since.
-type LastProposal = Arc<Mutex<Option<(u64, [Option<Upkeep>; 4])>>>;
+type LastProposal = Arc<Mutex<Option<(u64, [Option<Upkeep>; 5])>>>;
 
 /// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
@@ -104,11 +106,14 @@ impl ShareProposer {
         let shares_chunks = self.formats.load(Ordering::Relaxed) >= SHARED_CHUNKS
             && self.past_rule().is_some()
             && !self.limits.borrow().is_volatile;
+        let tracks_claims =
+            self.formats.load(Ordering::Relaxed) >= CLAIM_TOKENS && self.state.capabilities().linearizable;
         let commands = [
             Some(upkeep),
             self.era().map(Upkeep::BeginEra),
             self.past_rule().map(Upkeep::KeepPast),
             shares_chunks.then_some(Upkeep::ShareChunks),
+            tracks_claims.then_some(Upkeep::TrackClaims),
         ];
         let wanted = Some((self.status.borrow().term, commands.clone()));
         // Hold the lock until the command is queued, so that no other command overtakes it.

@@ -69,7 +69,13 @@ impl<R: Runtime> RequestHandler<R> {
                 }
                 query.respond(Ok(sample));
             }
-            Err(refused) => self.refuse(Plane::Command, query, refused),
+            Err(mut refused) => {
+                let names_claim = query.parameters.split(';').any(|pair| pair.starts_with("if_claim="));
+                if names_claim && refused.code == Code::Conflict && !refused.facts.contains_key("replaced") {
+                    refused.message = format!("the claim has ended: {}", refused.message);
+                }
+                self.refuse(Plane::Command, query, refused)
+            }
         }
         drop(ticket);
         if offers_work && !wait.is_zero() {

@@ -1,4 +1,5 @@
-//! The clients of a work queue. A worker waits, renews, returns, fails and finishes, and sometimes stalls or vanishes.
+//! The clients of a work queue. A worker waits, renews, writes to its item, returns, fails and finishes, and sometimes
+//! stalls or vanishes. Some name their token, and others the revision.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,22 +32,42 @@ impl Coordinator {
         let vanishes = world::one_in(10);
         let Reply::Done(sample) = self.claim(ttl, wait, vanishes).await else { return };
         let Some(claimed) = decode_claimed(&sample) else { return };
-        let (item, mut revision) = (claimed.object.as_str(), claimed.done.revision);
+        let (item, revision) = (claimed.object.as_str(), claimed.done.revision);
+        let has_token = claimed.done.claim_token().is_some() && !world::one_in(3);
+        let mut condition = format!("{}={revision}", if has_token { "if_claim" } else { "if_revision" });
         let claim = format!("{item}/{CLAIM_ENTRY}");
         // A worker that stalls tries to finish an item that another has claimed since.
         SimulatedRuntime::sleep(if world::one_in(12) { ttl + millis(0, 500) } else { millis(0, 30) }).await;
+        if has_token {
+            self.write_to(item, revision).await;
+        }
         if world::one_in(4) {
-            let renewal = format!("op=touch;ttl={}ms;if_revision={revision}", ttl.as_millis());
-            if let Reply::Done(sample) = self.command(&claim, &renewal, None).await {
-                revision = decode_done(&sample).map_or(revision, |done| done.revision);
+            let renewal = format!("op=touch;ttl={}ms;{condition}", ttl.as_millis());
+            if let Reply::Done(sample) = self.command(&claim, &renewal, None).await
+                && let Some(done) = decode_done(&sample).filter(|_| !has_token)
+            {
+                condition = format!("if_revision={}", done.revision);
             }
         }
-        match world::below(10) {
+        // No worker can do some items, and each takes that for a clean stop.
+        let is_impossible = claimed.done.created_revision.is_multiple_of(16);
+        match if is_impossible { 1 } else { world::below(10) } {
             _ if vanishes => {}
-            0 | 2 => drop(self.command(item, &format!("op=fail;if_revision={revision}"), None).await),
-            1 => drop(self.command(&claim, &format!("op=delete;if_revision={revision}"), None).await),
-            _ => self.finish(item, revision).await,
+            0 | 2 => drop(self.command(item, &format!("op=fail;{condition}"), None).await),
+            1 => drop(self.command(&claim, &format!("op=delete;{condition}"), None).await),
+            _ => self.finish(item, &condition).await,
         }
+    }
+
+    /// A write under a claim has the token as its value.
+    async fn write_to(&mut self, item: &str, token: u64) {
+        let (note, text) = (format!("op=put;if_claim={token}"), Some(token.to_string()));
+        match world::below(8) {
+            0 => self.command(item, "op=put;if_present=1", Some("other work".to_owned())).await,
+            1 => self.command(item, "op=touch;ttl=none", None).await,
+            2 => self.command(item, &note, text).await,
+            _ => self.command(&format!("{item}/note"), &note, text).await,
+        };
     }
 
     /// Finishes items until a request has waited in vain.
@@ -58,7 +79,8 @@ impl Coordinator {
             match self.claim(Duration::from_secs(3), LAST_WAIT, false).await {
                 Reply::Done(sample) => {
                     let Some(claimed) = decode_claimed(&sample) else { continue };
-                    self.finish(claimed.object.as_str(), claimed.done.revision).await;
+                    self.finish(claimed.object.as_str(), &format!("if_revision={}", claimed.done.revision))
+                        .await;
                 }
                 Reply::Refused(_) => return self.see(Seen::Observed(Observation::Drained)),
                 Reply::Unknown => {}
@@ -119,8 +141,8 @@ impl Coordinator {
         }
     }
 
-    async fn finish(&mut self, item: &str, revision: u64) {
-        let reply = self.command(item, &format!("op=delete;if_revision={revision}"), None).await;
+    async fn finish(&mut self, item: &str, condition: &str) {
+        let reply = self.command(item, &format!("op=delete;{condition}"), None).await;
         self.record(item, &reply, Observation::Finished);
     }
 }

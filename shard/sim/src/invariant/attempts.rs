@@ -27,6 +27,8 @@ struct Item {
     retries: Retries,
     /// Whether the current claim can only expire, and is not counted yet.
     expires: bool,
+    /// Whether the value was written since the last claim ended, so that it may be a new job.
+    is_written: bool,
     returns_unix_ms: u64,
 }
 
@@ -75,9 +77,12 @@ impl Attempts {
                     (Retries::of(value.attachment.as_ref()), worker.ends_with(VANISHES));
                 self.claims.entry(worker).or_insert((change.revision, item.failed + 1));
             }
-            (Some(ClaimEntry::Held), ChangeKind::Delete) if item.expires => {
+            (Some(ClaimEntry::Held), ChangeKind::Delete) if item.expires && !item.is_written => {
                 return Err("the expiry was not counted");
             }
+            (Some(ClaimEntry::Held), ChangeKind::Delete) => item.is_written = false,
+            (Some(ClaimEntry::Attempts), ChangeKind::Delete) => item.failed = 0,
+            (None, ChangeKind::Put(_)) if change.key.entry.is_none() => item.is_written = change.version > 1,
             (Some(entry @ (ClaimEntry::Attempts | ClaimEntry::Failed)), ChangeKind::Put(_)) => {
                 let is_last = Some(item.failed + 1) == item.retries.max_attempts;
                 if is_last != (entry == ClaimEntry::Failed) {

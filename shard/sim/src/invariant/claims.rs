@@ -1,20 +1,35 @@
-//! In the partition's order, a claim takes the oldest unclaimed object, and never one that another request has
-//! claimed. The value of a claim is its request id in the simulation.
+//! In the partition's order, a claim takes the first unclaimed object, and never one that another request has claimed.
+//! Only the current claim writes under its token. An object that keeps returning waits, and follows the others.
+//!
+//! The value of a claim is its request id in the simulation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use odgm_shard_server::state::{ChangeKind, ClaimEntry};
+use odgm_shard_protocol::model::FREE_DELIVERIES;
+use odgm_shard_server::state::{Change, ChangeKind, ClaimEntry};
 
 use super::Invariant;
 use crate::facts::{Facts, Seen, Spot};
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    /// By group and first revision: the claim of each object that is known to exist.
-    objects: BTreeMap<u64, BTreeMap<u64, Option<Bytes>>>,
-    /// By group and first revision: the objects that are delayed or set aside.
-    blocked: BTreeSet<(u64, u64)>,
+    /// By group and first revision: the objects whose every change is known.
+    objects: BTreeMap<u64, BTreeMap<u64, Item>>,
+}
+
+#[derive(Debug, Default)]
+struct Item {
+    /// The value and the token of the claim.
+    claim: Option<(Bytes, u64)>,
+    /// Whether the object is delayed or set aside.
+    is_blocked: bool,
+    /// Whether the last claim has counted an attempt, which has its own rule for the delay.
+    has_failed: bool,
+    deliveries: u64,
+    place: u64,
+    /// Whether the object has returned without the delay that was due.
+    is_early: bool,
 }
 
 impl Invariant for Claims {
@@ -31,46 +46,55 @@ impl Invariant for Claims {
         let objects = self.objects.entry(at.group).or_default();
         if follows_gap {
             objects.clear();
-            self.blocked.retain(|(group, _)| *group != at.group);
         }
-        for change in changes {
-            let (object, created) = (&change.key.object, change.created_revision);
-            match (ClaimEntry::of(&change.key), &change.kind) {
-                (Some(ClaimEntry::Attempts), _) => {}
-                (Some(ClaimEntry::Delay | ClaimEntry::Failed), ChangeKind::Put(_)) => {
-                    self.blocked.insert((at.group, created));
-                }
-                (Some(ClaimEntry::Delay | ClaimEntry::Failed), ChangeKind::Delete) => {
-                    self.blocked.remove(&(at.group, created));
-                }
-                (Some(_), ChangeKind::Put(_)) if self.blocked.contains(&(at.group, created)) => {
-                    return Err(format!("{object} was claimed while it was delayed or set aside"));
-                }
-                (None, ChangeKind::Delete) => drop(objects.remove(&created)),
-                (None, ChangeKind::Put(_)) | (Some(_), ChangeKind::Delete) => {
-                    drop(objects.insert(created, None))
-                }
-                (Some(_), ChangeKind::Put(value)) => {
-                    facts.coverage.check();
-                    let claim = &value.payload;
-                    let before = objects.insert(created, Some(claim.clone()));
-                    let older = objects.range(..created).find(|(older, claim)| {
-                        claim.is_none() && !self.blocked.contains(&(at.group, **older))
-                    });
-                    match (before, older) {
-                        (Some(Some(other)), _) if other != claim => {
-                            return Err(format!("{claim:?} claimed {object}, which {other:?} has claimed"));
-                        }
-                        (Some(None), Some((older, _))) => {
-                            return Err(format!(
-                                "{claim:?} claimed {object} before the object of revision {older}"
-                            ));
-                        }
-                        _ => {}
-                    }
-                }
-            }
-        }
-        Ok(())
+        changes.iter().try_for_each(|change| {
+            facts.coverage.check_if(ClaimEntry::of(&change.key) == Some(ClaimEntry::Held));
+            apply(objects, change)
+                .map_err(|wrong| format!("{} at revision {}: {wrong}", change.key, change.revision))
+        })
     }
+}
+
+fn apply(objects: &mut BTreeMap<u64, Item>, change: &Change) -> Result<(), &'static str> {
+    let created = change.created_revision;
+    let new = (change.version == 1).then(|| Item { place: created, ..Item::default() });
+    let Some(mut item) = objects.remove(&created).or(new) else { return Ok(()) };
+    match (ClaimEntry::of(&change.key), &change.kind, &item.claim) {
+        (Some(ClaimEntry::Attempts), kind, _) => item.has_failed |= *kind != ChangeKind::Delete,
+        (Some(ClaimEntry::Failed), ChangeKind::Put(_), _) => {
+            (item.is_blocked, item.deliveries, item.place) = (true, 0, created)
+        }
+        (Some(ClaimEntry::Delay | ClaimEntry::Failed), kind, _) => {
+            item.is_blocked = *kind != ChangeKind::Delete
+        }
+        (Some(ClaimEntry::Held), ChangeKind::Delete, _) => {
+            item.claim = None;
+            item.is_early = item.deliveries > FREE_DELIVERIES && !item.is_blocked && !item.has_failed;
+        }
+        (Some(ClaimEntry::Held), ChangeKind::Put(value), Some((other, _))) if value.payload != other => {
+            return Err("claimed during another claim");
+        }
+        (Some(ClaimEntry::Held), ChangeKind::Put(value), None) => {
+            if item.is_blocked || item.is_early {
+                return Err("claimed while it should be delayed or set aside");
+            } else if objects.values().any(|it| it.claim.is_none() && !it.is_blocked && it.place < item.place)
+            {
+                return Err("claimed before an object that precedes it");
+            }
+            (item.claim, item.has_failed) = (Some((value.payload.clone(), change.revision)), false);
+            item.deliveries += 1;
+            item.place = if item.deliveries > FREE_DELIVERIES { change.revision } else { created };
+        }
+        (None, ChangeKind::Delete, _) if change.key.entry.is_none() => return Ok(()),
+        (None, ChangeKind::Put(note), claim)
+            if item.deliveries > 0
+                && change.key.entry.is_some()
+                && claim.as_ref().is_none_or(|(_, token)| note.payload != token.to_string()) =>
+        {
+            return Err("written under a claim that had ended");
+        }
+        _ => {}
+    }
+    objects.insert(created, item);
+    Ok(())
 }

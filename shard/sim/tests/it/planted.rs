@@ -167,6 +167,16 @@ fn a_merge_that_loses_a_field_is_detected() {
 }
 
 #[test]
+fn a_second_valid_claim_is_detected() {
+    finds_in_coordination(Bug::AcceptOldToken, 1, "claims");
+}
+
+#[test]
+fn a_job_that_keeps_its_place_is_detected() {
+    finds_in_coordination(Bug::UncountedDeliveries, 1, "claims");
+}
+
+#[test]
 fn an_expiry_that_is_not_counted_is_detected() {
     finds_in_coordination(Bug::ExpiryIsNoAttempt, 1, "attempts");
 }

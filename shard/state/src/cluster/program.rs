@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
 /// | 6 | marked locks, failed attempts, exact numbers in indexes, standbys, collections in memory, `partition_by`, series, data without a journal, and captured samples and mirrored writes in the log |
 /// | 7 | the journals of `mst`, `eventual` and `none` replicas in the log of the node, several runs in a level of tables, the reports of robots, eras, clock steps in the log, samples without deadlines, replaced values in the history, and the types of ROS topics |
-/// | 8 | marks of outdated captured values, applied descriptions, and a history that does not count the live chunks of files |
+/// | 8 | marks of outdated captured values, applied descriptions, tokens of claims, samples that the node names, and a history that does not count the live chunks of files |
 pub const FORMATS: u32 = OUTDATED_VALUES;
 
 /// The first [`FORMATS`] with [`Upkeep::MarkOutdated`](crate::state::Upkeep::MarkOutdated).
@@ -22,6 +22,12 @@ pub const OUTDATED_VALUES: u32 = 8;
 
 /// The first [`FORMATS`] with [`Upkeep::ShareChunks`](crate::state::Upkeep::ShareChunks).
 pub const SHARED_CHUNKS: u32 = 8;
+
+/// The first [`FORMATS`] with [`Upkeep::TrackClaims`](crate::state::Upkeep::TrackClaims).
+pub const CLAIM_TOKENS: u32 = 8;
+
+/// The first [`FORMATS`] in which a put on a series stores a sample.
+pub const NAMED_SAMPLES: u32 = 8;
 
 /// The first [`FORMATS`] whose records remember the [applied](super::apply) files.
 pub const APPLIED_FILES: u32 = 8;

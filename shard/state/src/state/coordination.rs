@@ -5,9 +5,10 @@
 //! |---|---|
 //! | `cs` | version byte 2, then bincode of [`Coordination`] |
 //! | `cd` object | the own value of an object that is being deleted, see `trail` |
+//! | `cj` … | the delivered objects, see `job` |
 //! | `cl` object | version byte 2, then bincode of the ids of the lock's waiters, first come first |
 //! | `cw` object `00` waiter id (16, big-endian) | version byte 2, then bincode of a [`Waiter`] |
-//! | `cu` first revision (8, big-endian) object | empty: the object is unclaimed. After a repartition, objects may share a first revision |
+//! | `cu` place (8, big-endian) object | empty: the object is unclaimed. Its place is usually its first revision, which objects may share after a repartition |
 //! | `cb` | the id of the last object that was examined for its `cu` row, until all were |
 
 use std::ops::Bound;

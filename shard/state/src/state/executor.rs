@@ -10,6 +10,7 @@ mod mirror;
 mod notes;
 mod removal;
 mod rewrite;
+mod token;
 mod transaction;
 mod upkeep;
 
@@ -149,6 +150,11 @@ impl Executor<'_, '_> {
                 return Ok(self.claim(worker, ttl_ms)?.map_or_else(Outcome::Refused, Outcome::Claimed));
             }
         };
+        if let Condition::Revision(revision) = condition
+            && let Some(claim) = self.claimed_by(&step.key().object, revision)?
+        {
+            return Ok(self.step_of_worker(step, claim)?.map_or_else(Outcome::Refused, Outcome::Done));
+        }
         if let Some(refusal) = self.refuse(step.key(), &condition)? {
             return Ok(Outcome::Refused(refusal));
         }
@@ -162,7 +168,7 @@ impl Executor<'_, '_> {
     fn step(&mut self, step: Step) -> Tried<Done> {
         match step {
             Step::Put { key, value, ttl_ms } => self.put(key, value, ttl_ms).map(Ok),
-            Step::Delete { key } => self.delete(key).map(Ok),
+            Step::Delete { key } => self.delete_or_release(key).map(Ok),
             Step::Increment { key, by } => self.increment(key, by),
             Step::Touch { key, ttl_ms } => self.touch(key, ttl_ms),
             Step::Merge { key, patch, ttl_ms, max_bytes } => self.merge(key, &patch, ttl_ms, max_bytes),

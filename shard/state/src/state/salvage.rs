@@ -19,7 +19,7 @@ use super::index::{Progress, read_settings};
 use super::layout::{self, Head, Row, Stored};
 use super::numbers::Numbers;
 use super::requests::Requests;
-use super::{Usage, expiry, usage};
+use super::{Usage, expiry, job, usage};
 use crate::Result;
 
 /// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values, and
@@ -60,7 +60,7 @@ pub fn rebuild(data: &dyn ApplicationDataStorage, holes: &[Hole]) -> Result<()> 
             let (key, _) = row?;
             let is_kept = match keyspace {
                 Keyspace::Index if OUTCOMES.contains(&key[0]) => keeps_outcomes,
-                Keyspace::Index if key == expiry::STEPS_ROW => true,
+                Keyspace::Index if key == expiry::STEPS_ROW || key.starts_with(&job::TRACKED) => true,
                 Keyspace::Index => KEPT.contains(&key[0]) || derived.has(&key)?,
                 Keyspace::Meta if key == layout::PAST => counters.upgraded.is_some(),
                 Keyspace::Meta => !key.starts_with(b"block/") && !key.starts_with(b"deletion/"),

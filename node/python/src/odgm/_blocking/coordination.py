@@ -90,22 +90,27 @@ class Claim:
 
     @property
     def finished(self) -> bool:
-        """Whether a node has confirmed that the claim is finished."""
+        """Whether a node has confirmed that this claim has deleted the object."""
         return self._core.finished
+
+    @property
+    def token(self) -> int:
+        """Identifies the claim. A value that is written with `if_claim=token` is no new job."""
+        return self._core.token
 
     def json(self) -> Any:
         """Parses the value of the object as JSON."""
         return self.item.json()
 
     def renew(self) -> None:
-        """Restarts the time to live of the claim now, and thereby checks that it is still held."""
+        """Restarts the time to live of the claim now, and thereby checks that it and its value are still current."""
         run(self._core.renew())
 
     def finish(self, *steps: Step) -> None:
         """Deletes the object. Of all callers that ever claim a value, this succeeds for one.
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
-        A value that was put meanwhile stays as a new job. With `steps`, that raises `Conflict`.
+        A value that was put meanwhile stays as a new job, and this raises `Conflict`.
         """
         run(self._core.finish(*steps))
 
@@ -114,7 +119,7 @@ class Claim:
         run(self._core.finish_eventually())
 
     def release(self) -> None:
-        """Returns the object to its place in the queue at once. This does not count as an attempt."""
+        """Returns the object to the queue, at once in its first three deliveries. This does not count as an attempt."""
         run(self._core.release())
 
     def fail(self, reason: object = "") -> None:

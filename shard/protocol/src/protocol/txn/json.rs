@@ -55,6 +55,8 @@ pub(super) struct CheckJson {
     #[serde(default, deserialize_with = "unquoted_option", skip_serializing_if = "Option::is_none")]
     pub(super) created_revision: Option<u64>,
     #[serde(default, deserialize_with = "unquoted_option", skip_serializing_if = "Option::is_none")]
+    pub(super) claim: Option<u64>,
+    #[serde(default, deserialize_with = "unquoted_option", skip_serializing_if = "Option::is_none")]
     pub(super) absent: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) value: Option<ValueJson>,

@@ -12,10 +12,11 @@ use odgm_shard_protocol::object::Partition;
 
 use super::{Executor, Tried};
 use crate::Result;
+use crate::state::coordination::Queue;
 use crate::state::counters::Mirrored;
 use crate::state::handoff::{Handoff, MovedKey, Progress, Verdict};
 use crate::state::layout::{self, Head, Stored};
-use crate::state::{Done, Mode, Refusal, outdated};
+use crate::state::{Done, Mode, Refusal, job, outdated};
 
 fn progress_key(source: Partition) -> Bytes {
     [&b"r"[..], &source.0.to_be_bytes()].concat().into()
@@ -49,6 +50,15 @@ impl Executor<'_, '_> {
     }
 
     fn adopt_key(&mut self, MovedKey { key, value, numbers }: MovedKey, as_of: Option<u64>) -> Result<()> {
+        if numbers.is_some_and(|(.., version)| version == MovedKey::JOB) {
+            self.counters.coordination.queue = Queue::Building;
+            self.overlay.set_index_row(job::row_key(&key.object), value.map(|(row, ..)| row.payload));
+            return Ok(());
+        }
+        // If the object is still a job, its row follows.
+        if self.counters.coordination.queue != Queue::Unused {
+            self.set_job(&key.object, None);
+        }
         let is_exact = as_of.is_some();
         match value {
             Some((value, expires_unix_ms, time)) => {

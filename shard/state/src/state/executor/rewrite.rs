@@ -15,7 +15,12 @@ impl Executor<'_, '_> {
         };
         let (value, written) = (stored.value.clone(), stored.time);
         self.overlay.rewritten_bytes += value.size() as u64;
+        let is_claimed =
+            key.entry.is_none() && self.claimed(&key.object)?.is_some_and(|claim| !claim.is_replaced);
         let done = self.set(key.clone(), value, self.expires(ttl_ms))?;
+        if is_claimed {
+            self.keep_claimed(&key.object)?;
+        }
         outdated::keep(self.overlay, &key, written, done.time)?;
         Ok(Ok(done))
     }

@@ -4,7 +4,7 @@ use odgm_shard_protocol::model::series::Mark;
 
 use super::{Executor, REWRITTEN_BYTES, Tried};
 use crate::Result;
-use crate::state::{Check, CheckKind, Origin, Refusal, Step, StepDone, TxnDone};
+use crate::state::{Check, CheckKind, ClaimToken, Origin, Refusal, Step, StepDone, TxnDone};
 
 impl Executor<'_, '_> {
     pub(super) fn transaction(
@@ -35,6 +35,11 @@ impl Executor<'_, '_> {
             if bytes > REWRITTEN_BYTES {
                 let what = "the data that the transaction merges and touches".to_owned();
                 return Ok(Err(Refusal::TooLarge { what, bytes, limit: REWRITTEN_BYTES }));
+            }
+        }
+        for check in checks.iter().filter(|_| holds) {
+            if matches!(check.kind, CheckKind::Revision(wanted) if ClaimToken::decode(wanted).is_some()) {
+                self.keep_claimed(&check.key.object)?;
             }
         }
         Ok(Ok(TxnDone { then: holds, results, ..self.summary(before) }))
@@ -88,7 +93,10 @@ impl Executor<'_, '_> {
             Some(_) => self.has_value(&check.key)?,
         };
         Ok(match &check.kind {
-            CheckKind::Revision(wanted) => head.map_or(0, |head| head.revision) == *wanted,
+            CheckKind::Revision(wanted) => match self.claimed_by(&check.key.object, *wanted)? {
+                Some(claim) => !claim.is_replaced,
+                None => head.map_or(0, |head| head.revision) == *wanted,
+            },
             CheckKind::Created(wanted) => head.map_or(0, |head| head.created_revision) == *wanted,
             CheckKind::Absent => !is_there,
             CheckKind::Present => is_there,

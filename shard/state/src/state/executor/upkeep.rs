@@ -10,7 +10,7 @@ use crate::state::expiry::{ClockStep, STEPS_ROW};
 use crate::state::layout::{self, RowFormat};
 use crate::state::numbers::Numbers;
 use crate::state::trail::Noted;
-use crate::state::{Done, Due, Mode, Upkeep, history, outdated};
+use crate::state::{Done, Due, Mode, Upkeep, history, job, outdated};
 
 impl Executor<'_, '_> {
     pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Tried<Done> {
@@ -48,6 +48,7 @@ impl Executor<'_, '_> {
             Upkeep::ShareChunks => {
                 self.overlay.set_index_row(history::SHARES_CHUNKS, Some(Default::default()))
             }
+            Upkeep::TrackClaims => self.overlay.set_index_row(job::TRACKED, Some(Default::default())),
             Upkeep::MarkOutdated(values) => {
                 values.iter().try_for_each(|(key, time)| outdated::mark(self.overlay, key, *time))?;
             }

@@ -103,3 +103,20 @@ fn an_item_is_offered_for_its_ttl_across_a_recorded_clock_step() {
         assert_eq!(claim(&mut fixture).is_ok(), is_offered);
     }
 }
+
+#[test]
+fn jobs_that_outlast_every_delay_do_not_starve_a_later_one() {
+    let mut fixture = Fixture::new();
+    for operation in
+        [upgrade(false), Operation::Upkeep(Upkeep::TrackClaims), put("a", ""), put("b", ""), put("c", "")]
+    {
+        fixture.run(operation);
+    }
+    let mut deliver = || {
+        let (object, _) = claim(&mut fixture).unwrap();
+        fixture.run(delete(&format!("{object}/claim")));
+        fixture.pass(3600);
+        object
+    };
+    assert_eq!((0..15).map(|_| deliver()).collect::<String>(), "aaaabbbbccccabc");
+}
