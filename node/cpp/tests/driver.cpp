@@ -212,7 +212,7 @@ private:
     /// After `pause_at` keys, gives null and waits for a line.
     Json list(const Json& step) {
         odgm::ListOptions options;
-        SET(start), SET(stop), SET(limit), SET(page_size);
+        SET(start), SET(stop), SET(limit), SET(page_size), SET(reverse);
         if (const auto where = step.value("where", Json()); !where.is_null()) {
             options.where.emplace_back(where.at(0).get<std::string>(), where.at(1).get<std::string>(), where.at(2));
         }

@@ -24,6 +24,7 @@ mod openapi;
 mod past;
 mod preview;
 mod reach;
+mod records;
 mod seats;
 mod single;
 mod site;
@@ -33,6 +34,7 @@ mod tls;
 mod token;
 mod topic;
 mod traffic;
+mod whole;
 mod write;
 
 use std::fmt;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
-use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
-use odgm_shard_protocol::protocol::{Cause, Code, cursor};
+use odgm_shard_protocol::object::Partition;
+use odgm_shard_protocol::protocol::{Cause, Code};
 
 use super::ordered::Ordered;
 use super::page::{Find, Page, Pages, Selected};
@@ -41,7 +41,6 @@ pub struct Lister<'a> {
     progress: Option<Progress>,
     /// The number of partitions that `progress` refers to.
     partitions: u32,
-    returned: Vec<Returned>,
 }
 
 #[derive(Debug)]
@@ -50,22 +49,6 @@ enum Progress {
     InTurn(Range<u32>, Option<String>),
     /// Whether no page was returned yet, and the merge of the partitions.
     Ordered(bool, Ordered),
-}
-
-/// The part of a list that was returned before the collection was repartitioned.
-#[derive(Debug)]
-struct Returned {
-    partitioner: Partitioner,
-    partitions: u32,
-    /// The partition in progress, and its last returned key.
-    position: (Partition, Option<ObjectKey>),
-}
-
-impl Returned {
-    fn contains(&self, key: &ObjectKey) -> bool {
-        let (partition, last) = &self.position;
-        (self.partitioner.partition(&key.object, self.partitions), Some(key)) <= (*partition, last.as_ref())
-    }
 }
 
 /// The aggregates of a list. Each is `None` unless it was requested.
@@ -91,7 +74,6 @@ impl GridClient {
             invalid: None,
             progress: None,
             partitions: 0,
-            returned: Vec::new(),
         }
     }
 
@@ -137,6 +119,13 @@ impl Lister<'_> {
     #[must_use]
     pub fn stop(mut self, stop: impl Into<String>) -> Self {
         self.pages.range.stop = Some(stop.into());
+        self
+    }
+
+    /// Lists in descending order. Not for an index query. Nodes before version 0.5 refuse this with `INVALID_PARAMETER`.
+    #[must_use]
+    pub fn reverse(mut self) -> Self {
+        self.pages.is_reversed = true;
         self
     }
 
@@ -209,8 +198,8 @@ impl Lister<'_> {
 
     /// Returns the next page, or `None` at the end. A page may be empty. Cancel-safe.
     ///
-    /// The partitions are listed in turn, each in key order. An index query is instead ordered by indexed
-    /// value across all partitions, so its pages are short: each ends where another partition continues. If the
+    /// The keys of all partitions are in one order: by id and entry name or, in an index query, by indexed value. Pages
+    /// are therefore short: each ends where another partition continues. If the
     /// collection is repartitioned meanwhile, the list continues with the keys that it has not returned.
     ///
     /// # Errors
@@ -227,6 +216,23 @@ impl Lister<'_> {
         }
     }
 
+    /// Returns the next page, and those after it that need no further request. The result is empty at the end.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`].
+    pub async fn next_pages(&mut self) -> Result<Vec<Page>> {
+        let mut pages = Vec::from_iter(self.next_page().await?);
+        if let Some(Progress::Ordered(_, ordered)) = &mut self.progress {
+            pages.extend(std::iter::from_fn(|| ordered.take(&self.pages)));
+        }
+        Ok(pages)
+    }
+
+    /// Returns the approximate size of the keys that were received but not returned yet.
+    pub fn held_bytes(&self) -> usize {
+        if let Some(Progress::Ordered(_, ordered)) = &self.progress { ordered.held_bytes } else { 0 }
+    }
+
     /// Returns how many ROS messages the filter and the aggregates have skipped, because they do not match their type.
     pub fn undecodable(&self) -> u64 {
         self.pages.undecodable.load(std::sync::atomic::Ordering::Relaxed)
@@ -238,11 +244,9 @@ impl Lister<'_> {
                 None => {
                     let partitions = self.partitions().await?;
                     self.partitions = partitions.end;
-                    self.progress = Some(match self.pages.selected.find {
-                        Some(_) if self.pages.selected.partition.is_none() && partitions.len() > 1 => {
-                            Progress::Ordered(true, Ordered::new(partitions.end, None))
-                        }
-                        _ => Progress::InTurn(partitions, None),
+                    self.progress = Some(match partitions.len() {
+                        ..=1 => Progress::InTurn(partitions, None),
+                        _ => Progress::Ordered(true, Ordered::new(partitions.end, None)),
                     });
                 }
                 Some(Progress::Ordered(is_unstarted, ordered)) => {
@@ -265,14 +269,10 @@ impl Lister<'_> {
                 }
                 Some(Progress::InTurn(partitions, cursor)) => {
                     let (partition, limit) = (Partition(partitions.start), self.pages.selected.page);
-                    let (mut objects, end) =
-                        self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
+                    let (objects, end) = self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
                     self.pages.check_layout(&end, self.partitions)?;
                     partitions.start += u32::from(end.next.is_none());
                     *cursor = end.next;
-                    objects.retain(|listed| {
-                        !self.returned.iter().any(|returned| returned.contains(&listed.key))
-                    });
                     return Ok(Some(Page {
                         partition,
                         revision: end.revision,
@@ -291,21 +291,11 @@ impl Lister<'_> {
     /// Continues in the new partitions of the collection, without the keys that were returned.
     async fn start_again(&mut self, cause: ClientError) -> Result<()> {
         let partitions = self.partitions().await?.end;
-        self.progress = Some(match (&self.progress, &self.pages.selected.find) {
-            (Some(Progress::Ordered(_, ordered)), _) => {
-                Progress::Ordered(false, Ordered::new(partitions, ordered.cursor()))
-            }
-            (Some(Progress::InTurn(_, cursor)), Some(_)) => {
-                Progress::Ordered(false, Ordered::new(partitions, cursor.clone()))
-            }
-            (Some(Progress::InTurn(remaining, cursor)), None) => {
-                let position = (Partition(remaining.start), cursor.as_deref().and_then(cursor::decode));
-                let partitioner = self.pages.client.known_partitioner(&self.pages.selected.collection);
-                self.returned.push(Returned { partitioner, partitions: self.partitions, position });
-                Progress::InTurn(0..partitions, None)
-            }
-            (None, _) => return Err(cause),
-        });
+        let cursor = match self.progress.as_ref().ok_or(cause)? {
+            Progress::Ordered(_, ordered) => ordered.cursor(),
+            Progress::InTurn(_, cursor) => cursor.clone(),
+        };
+        self.progress = Some(Progress::Ordered(false, Ordered::new(partitions, cursor)));
         self.partitions = partitions;
         Ok(())
     }

@@ -1,17 +1,23 @@
-//! Merges the partitions of an index query into one list, ordered by indexed value and then by key.
+//! Merges the partitions of a list by key or, for an index query, by indexed value and then by key.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 
 use odgm_shard_protocol::object::{ObjectKey, Partition};
 use odgm_shard_protocol::protocol::cursor;
 use odgm_shard_protocol::protocol::end::Indexed;
-use odgm_shard_protocol::protocol::request::MAX_INDEXED_KEYS;
+use odgm_shard_protocol::protocol::request::{KEY_BYTES, MAX_INDEXED_KEYS, PAGE_BYTES_FORMATS};
 
 use super::page::{Listed, Page, Pages};
 use super::{ClientError, Result};
 
 /// Minimum number of keys requested from a partition, unless the page size is lower.
 const MIN_KEYS: usize = 16;
+/// The size of the pages of all partitions together.
+const HELD_BYTES: usize = 16 << 20;
+const MIN_PAGE_BYTES: usize = 4 << 10;
+
+type Rank = (Option<Indexed>, ObjectKey);
 
 /// A merge in progress. It holds one page of each partition.
 #[derive(Debug)]
@@ -21,17 +27,19 @@ pub(super) struct Ordered {
     cursor: Option<String>,
     /// The partitions that need another page before any key can be returned, with their cursors.
     exhausted: Vec<(Partition, Option<String>)>,
-    /// The remaining pages, by their first keys.
-    runs: BTreeMap<(Indexed, ObjectKey, Partition), Run>,
+    /// The remaining pages, by their next keys.
+    runs: BTreeMap<(Rank, Partition), Run>,
+    /// The partition whose page was dropped, and is needed now.
+    due: Option<Partition>,
+    pub(super) held_bytes: usize,
 }
 
-/// The remaining keys of a page.
+/// The remaining keys of a page. Without any, the page was too large to hold, and `next` fetches it again.
 #[derive(Debug)]
 struct Run {
-    partition: Partition,
-    revision: u64,
-    incarnation: String,
-    keys: VecDeque<(Indexed, Listed)>,
+    /// The page without its keys.
+    page: Page,
+    keys: VecDeque<(Option<Indexed>, Listed)>,
     next: Option<String>,
 }
 
@@ -40,7 +48,14 @@ impl Ordered {
     pub(super) fn new(partitions: u32, cursor: Option<String>) -> Self {
         let exhausted =
             (0..partitions).rev().map(|partition| (Partition(partition), cursor.clone())).collect();
-        Ordered { partitions: partitions as usize, cursor, exhausted, runs: BTreeMap::new() }
+        Ordered {
+            partitions: partitions as usize,
+            cursor,
+            exhausted,
+            runs: BTreeMap::new(),
+            due: None,
+            held_bytes: 0,
+        }
     }
 
     pub(super) fn cursor(&self) -> Option<String> {
@@ -49,51 +64,113 @@ impl Ordered {
 
     /// Returns the next keys, up to the first one that belongs to another partition. Cancel-safe.
     pub(super) async fn next_page(&mut self, pages: &Pages) -> Result<Option<Page>> {
-        let page = pages.selected.page;
-        let share = (page / self.partitions).saturating_mul(2).max(MIN_KEYS);
-        let limit = share.min(page).min(MAX_INDEXED_KEYS as usize);
-        while let Some((partition, cursor)) = self.exhausted.last().cloned() {
-            let (objects, end) =
-                pages.fetch(partition, cursor.as_deref(), limit, &[("indexed", "1")]).await?;
-            pages.check_layout(&end, self.partitions as u32)?;
-            let values = end.indexed.filter(|values| values.len() == objects.len());
-            let values =
-                values.ok_or_else(|| ClientError::Malformed("END lacks the indexed values".to_owned()))?;
-            let keys = values.into_iter().zip(objects).collect();
+        loop {
+            let Some((partition, cursor)) = self.exhausted.last().cloned() else {
+                match self.take(pages) {
+                    None if !self.exhausted.is_empty() => continue,
+                    page => return Ok(page),
+                }
+            };
+            let budget = HELD_BYTES.min(pages.client.buffer_bytes / 2);
+            let run = self.fetch(pages, partition, cursor.as_deref(), budget).await?;
             self.exhausted.pop();
-            self.keep(Run {
-                partition,
-                revision: end.revision,
-                incarnation: end.incarnation,
-                keys,
-                next: end.next,
-            });
+            let bytes: usize = run.keys.iter().map(|(_, listed)| weight(listed)).sum();
+            // A page has at least one value, however large.
+            let is_dropped = self.due.take() != Some(partition)
+                && run.keys.len() == 1
+                && self.held_bytes + bytes > 2 * budget;
+            // An empty page still tells the revision of its partition.
+            let empty = (run.keys.is_empty() && pages.selected.find.is_none()).then(|| run.page.clone());
+            match run.rank().filter(|_| is_dropped) {
+                Some(rank) => {
+                    drop(self.runs.insert(rank, Run { keys: VecDeque::new(), next: cursor, ..run }))
+                }
+                None => {
+                    self.held_bytes += bytes;
+                    self.keep(run);
+                }
+            }
+            if empty.is_some() {
+                return Ok(empty);
+            }
         }
-        let Some((_, mut run)) = self.runs.pop_first() else { return Ok(None) };
-        let bound = self.runs.first_key_value().map(|((value, key, _), _)| (value, key));
-        let count = run
-            .keys
-            .partition_point(|(value, listed)| bound.is_none_or(|bound| (value, &listed.key) <= bound));
-        let last = run.keys.get(count.saturating_sub(1));
-        self.cursor = last.map(|(value, listed)| cursor::encode_hit(&value.0, &listed.key));
-        let objects = run.keys.drain(..count.max(1)).map(|(_, listed)| listed).collect();
-        let page = Page {
-            partition: run.partition,
-            revision: run.revision,
-            incarnation: run.incarnation.clone(),
-            objects,
-        };
+    }
+
+    /// Like [`Ordered::next_page`], but returns `None` if that needs a request.
+    pub(super) fn take(&mut self, pages: &Pages) -> Option<Page> {
+        let is_reversed = pages.is_reversed;
+        if !self.exhausted.is_empty() {
+            return None;
+        }
+        let ((_, partition), mut run) =
+            if is_reversed { self.runs.pop_last() } else { self.runs.pop_first() }?;
+        if run.keys.is_empty() {
+            self.due = Some(partition);
+            // Keys that were added since must not appear behind those that were returned.
+            let returned = self.cursor.clone().filter(|_| pages.client.moment.is_none());
+            self.exhausted.push((partition, returned.or(run.next)));
+            return None;
+        }
+        let bound = if is_reversed { self.runs.keys().next_back() } else { self.runs.keys().next() };
+        let count = run.keys.partition_point(|(value, listed)| {
+            bound.is_none_or(|((other, key), _)| ((value, &listed.key) <= (other, key)) != is_reversed)
+        });
+        self.cursor = run.keys.get(count.saturating_sub(1)).map(|(value, listed)| match value {
+            Some(value) => cursor::encode_hit(&value.0, &listed.key),
+            None => cursor::encode(&listed.key),
+        });
+        let objects: Vec<_> = run.keys.drain(..count.max(1)).map(|(_, listed)| listed).collect();
+        self.held_bytes -= objects.iter().map(weight).sum::<usize>();
+        let page = Page { objects, ..run.page.clone() };
         self.keep(run);
-        Ok(Some(page))
+        Some(page)
+    }
+
+    async fn fetch(
+        &self,
+        pages: &Pages,
+        partition: Partition,
+        cursor: Option<&str>,
+        budget: usize,
+    ) -> Result<Run> {
+        let (page, is_indexed) = (pages.selected.page, pages.selected.find.is_some());
+        let knows_bytes = pages.client.formats.load(Ordering::Relaxed) >= PAGE_BYTES_FORMATS;
+        let share = (page / self.partitions).saturating_mul(2).max(MIN_KEYS).min(MAX_INDEXED_KEYS as usize);
+        let limit = if knows_bytes && !is_indexed { page } else { page.min(share) };
+        let bytes = (budget / self.partitions).max(MIN_PAGE_BYTES).to_string();
+        let parameters =
+            [is_indexed.then_some(("indexed", "1")), knows_bytes.then_some(("bytes", bytes.as_str()))];
+        let parameters: Vec<_> = parameters.into_iter().flatten().collect();
+        let (objects, end) = pages.fetch(partition, cursor, limit, &parameters).await?;
+        pages.check_layout(&end, self.partitions as u32)?;
+        let mut values = end.indexed.unwrap_or_default().into_iter();
+        if is_indexed && values.len() != objects.len() {
+            return Err(ClientError::Malformed("END lacks the indexed values".to_owned()));
+        }
+        let page =
+            Page { partition, revision: end.revision, incarnation: end.incarnation, objects: Vec::new() };
+        Ok(Run {
+            page,
+            keys: objects.into_iter().map(|listed| (values.next(), listed)).collect(),
+            next: end.next,
+        })
     }
 
     fn keep(&mut self, run: Run) {
-        match run.keys.front() {
-            Some((value, listed)) => {
-                drop(self.runs.insert((value.clone(), listed.key.clone(), run.partition), run))
-            }
-            None if run.next.is_some() => self.exhausted.push((run.partition, run.next)),
+        match run.rank() {
+            Some(rank) => drop(self.runs.insert(rank, run)),
+            None if run.next.is_some() => self.exhausted.push((run.page.partition, run.next)),
             None => {}
         }
     }
+}
+
+impl Run {
+    fn rank(&self) -> Option<(Rank, Partition)> {
+        self.keys.front().map(|(value, listed)| ((value.clone(), listed.key.clone()), self.page.partition))
+    }
+}
+
+fn weight(listed: &Listed) -> usize {
+    listed.found.value.len() + listed.found.attachment.len() + KEY_BYTES
 }

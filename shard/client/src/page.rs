@@ -22,7 +22,7 @@ pub struct Selected {
     pub collection: CollectionName,
     /// The object and entry chunks in zenoh's syntax, such as `*` or `alice/**`.
     pub pattern: String,
-    /// The partition to list; with `None`, all partitions in turn.
+    /// The partition to list; with `None`, all partitions.
     pub partition: Option<Partition>,
     /// Whether to return values as well as keys.
     pub values: bool,
@@ -77,6 +77,7 @@ pub(super) struct Pages {
     pub(super) range: NameRange,
     pub(super) thinning: Option<Thinning>,
     pub(super) last: Option<u32>,
+    pub(super) is_reversed: bool,
     pub(super) undecodable: Arc<AtomicU64>,
     pub(super) filter: Filter,
     pub(super) aggregates: Aggregates,
@@ -90,6 +91,7 @@ impl Pages {
             range: NameRange::default(),
             thinning: None,
             last: None,
+            is_reversed: false,
             undecodable: Arc::default(),
             filter: Filter::default(),
             aggregates: Aggregates::default(),
@@ -137,6 +139,7 @@ impl Pages {
         given.push(("end", "1"));
         given.extend(cursor.map(|cursor| ("cursor", cursor)));
         given.extend(consistency.parameter());
+        given.extend(self.is_reversed.then_some(("reverse", "1")));
         for bound in self.range.parameters() {
             given.push(bound);
         }

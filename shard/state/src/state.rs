@@ -3,6 +3,7 @@
 //! It uses no clock, no randomness and no I/O other than the data layer. Time and ids are part of the
 //! command, so all replicas that apply the same log hold the same state.
 
+mod backward;
 pub mod census;
 mod change_row;
 mod chunks;

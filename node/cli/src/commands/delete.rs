@@ -75,8 +75,9 @@ async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgume
         check_size(client, format, pattern, &chunks).await.is_some_and(|bytes| bytes <= CONCURRENT_BYTES);
     let mut lister = client.list(selected(&pattern.collection, chunks));
     let mut deleted = 0_u64;
-    while let Some(page) = lister.next_page().await? {
-        let mut deletes = stream::iter(page.objects.iter().filter(|listed| pattern.selects(&listed.key)))
+    while let pages @ [_, ..] = &lister.next_pages().await?[..] {
+        let keys: Vec<_> = pages.iter().flat_map(|page| &page.objects).collect();
+        let mut deletes = stream::iter(keys.into_iter().filter(|listed| pattern.selects(&listed.key)))
             .map(|listed| client.delete(&pattern.collection, &listed.key, None, None))
             .buffer_unordered(if is_small { CONCURRENCY } else { 1 });
         while deletes.try_next().await?.is_some() {

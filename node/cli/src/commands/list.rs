@@ -47,6 +47,9 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     let mut lister = conditions.fold(client.list(what), Lister::matching);
     lister = list.start.into_iter().fold(lister, Lister::start);
     lister = list.stop.into_iter().fold(lister, Lister::stop);
+    if list.reverse {
+        lister = lister.reverse();
+    }
     let mut columns = Vec::from_iter(list.count.then_some("count"));
     let aggregates: [(_, _, Aggregate); 3] =
         [("sum", list.sum, Lister::sum), ("min", list.min, Lister::min), ("max", list.max, Lister::max)];

@@ -87,14 +87,14 @@ public:
     }
 
     /// Returns the keys that match a pattern: `*` for objects, `**` with entries, `r$*` for a prefix.
-    /// Each partition is listed in turn, in key order. Each page is a separate consistent view.
+    /// They are in the order of their ids and entry names. Each page is a separate consistent view.
     std::vector<Item> list(const std::string& pattern = "*", const ListOptions& options = {}) const {
         std::vector<Item> items;
         for_each(pattern, options, [&](Item item) { items.push_back(std::move(item)); });
         return items;
     }
 
-    /// Like `list`, but holds only one page in memory.
+    /// Like `list`, but holds only one page of each partition in memory.
     void for_each(const std::string& pattern, const ListOptions& options,
                   const std::function<void(Item)>& visit) const {
         detail::Listing(client_, pattern, options).run(visit);

@@ -22,13 +22,15 @@ struct Layout {
     /// Empty if the whole id is hashed.
     std::string partition_by;
     Duration rid_window;
+    std::uint32_t formats;
     std::vector<Capture> captures;
     Instant fetched = now();
 
     explicit Layout(const Json& meta)
         : partitions(field<std::uint32_t>(meta, "partitions")),
           partition_by(field<std::string>(meta, "partition_by")),
-          rid_window(field<std::uint32_t>(meta, "rid_window_ms", 60'000)) {
+          rid_window(field<std::uint32_t>(meta, "rid_window_ms", 60'000)),
+          formats(field<std::uint32_t>(meta, "formats")) {
         if (partitions == 0 || partitions > 65536) bad_reply("invalid number of partitions");
         for (const auto& capture : field<Json>(meta, "capture")) captures.emplace_back(capture);
     }

@@ -1,5 +1,8 @@
-// Lists all partitions in turn, page by page. No key is returned twice, also across a repartition.
+// Merges the pages of all partitions by key. No key is returned twice, also across a repartition.
 #pragma once
+
+#include <deque>
+#include <map>
 
 #include "client.hpp"
 
@@ -26,6 +29,8 @@ struct ListOptions {
     std::size_t page_size = 1000;
     /// Leaves the values empty.
     bool keys_only = false;
+    /// Lists in descending order.
+    bool reverse = false;
 };
 
 namespace detail {
@@ -46,6 +51,7 @@ inline Parameters list_parameters(const ListOptions& options) {
     if (options.start) parameters["start"] = *options.start;
     if (options.stop) parameters["stop"] = *options.stop;
     if (options.keys_only) parameters["keys"] = "1";
+    if (options.reverse) parameters["reverse"] = "1";
     return parameters;
 }
 
@@ -57,69 +63,84 @@ public:
         : client_(std::move(client)),
           pattern_(std::move(pattern)),
           parameters_(list_parameters(options)),
-          left_(options.limit) {
+          left_(options.limit),
+          is_reversed_(options.reverse) {
         check_pattern(pattern_);
         parameters_["timeout"] = millis(client_.timeout());
     }
 
     void run(const Visit& visit) {
         while (true) {
-            Progress progress{client_.fetch_layout(), 0, ""};
             try {
-                for (const auto partition : progress.layout.owners(pattern_)) {
-                    progress.partition = partition;
-                    progress.key.clear();
-                    list_partition(progress, visit);
-                }
-                return;
+                return merge(client_.fetch_layout(), visit);
             } catch (const Repartitioned&) {
-                earlier_.push_back(progress);
+                continue;
             }
         }
     }
 
 private:
-    /// How far the list has come in one layout.
-    struct Progress {
-        Layout layout;
-        std::uint32_t partition;
-        std::string key;
+    /// The size of the pages of all partitions together.
+    static constexpr std::size_t held_bytes = std::size_t{16} << 20U;
+    static constexpr std::uint32_t page_bytes_formats = 8;
 
-        bool covers(const std::string& other) const {
-            const auto owner = layout.owner(other);
-            return owner < partition || (owner == partition && key_order(other) <= key_order(key));
-        }
+    /// The rest of a partition's page, and the request for its next one.
+    struct Run {
+        std::uint32_t partition;
+        std::optional<Request> next;
+        std::deque<Item> items{};
     };
 
-    void list_partition(Progress& progress, const Visit& visit) {
-        Request request{parameters_};
-        progress.layout.declare_in(request.parameters);
-        const auto locate = [&] {
-            if (client_.layout() != progress.layout) throw Repartitioned();
-            return client_.key("", progress.partition, pattern_);
-        };
-        while (left_ > 0) {
-            // A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
-            auto page = client_.ask(locate, request, client_.timeout(), client_.timeout());
-            if (page.end.partitions != progress.layout.partitions) throw Repartitioned();
-            for (auto& sample : page.samples) {
-                auto item = decode_item(std::move(sample), client_.prefix(""));
-                progress.key = item.key;
-                const auto covers = [&](const Progress& earlier) { return earlier.covers(progress.key); };
-                if (std::any_of(earlier_.begin(), earlier_.end(), covers)) continue;
-                visit(std::move(item));
-                if (--left_ == 0) return;
-            }
-            if (page.end.next.empty()) return;
-            request.parameters["cursor"] = page.end.next;
+    void merge(const Layout& layout, const Visit& visit) {
+        const auto owners = layout.owners(pattern_);
+        Request first{parameters_};
+        layout.declare_in(first.parameters);
+        if (owners.size() > 1 && layout.formats >= page_bytes_formats) {
+            first.parameters["bytes"] = std::to_string(held_bytes / owners.size());
+        } else {
+            const auto size = decimal<std::size_t>(first.parameters["limit"]);
+            first.parameters["limit"] = std::to_string(std::min(size, 16 + 2 * size / owners.size()));
         }
+        std::multimap<std::string, Run> runs;
+        const auto keep = [&](Run run) {
+            while (left_ > 0 && run.items.empty() && run.next) fetch(layout, run);
+            if (run.items.empty()) return;
+            auto rank = key_order(run.items.front().key);
+            runs.emplace(std::move(rank), std::move(run));
+        };
+        for (const auto partition : owners) keep({partition, first});
+        while (left_ > 0 && !runs.empty()) {
+            auto head = runs.extract(is_reversed_ ? std::prev(runs.end()) : runs.begin());
+            if (last_.empty() || (is_reversed_ ? head.key() < last_ : last_ < head.key())) {
+                last_ = head.key();
+                --left_;
+                visit(std::move(head.mapped().items.front()));
+            }
+            head.mapped().items.pop_front();
+            keep(std::move(head.mapped()));
+        }
+    }
+
+    void fetch(const Layout& layout, Run& run) const {
+        const auto locate = [&] {
+            if (client_.layout() != layout) throw Repartitioned();
+            return client_.key("", run.partition, pattern_);
+        };
+        // A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
+        auto page = client_.ask(locate, *run.next, client_.timeout(), client_.timeout());
+        if (page.end.partitions != layout.partitions) throw Repartitioned();
+        for (auto& sample : page.samples) run.items.push_back(decode_item(std::move(sample), client_.prefix("")));
+        run.next->parameters["cursor"] = page.end.next;
+        if (page.end.next.empty()) run.next.reset();
     }
 
     Client client_;
     std::string pattern_;
     Parameters parameters_;
     std::size_t left_;
-    std::vector<Progress> earlier_;
+    bool is_reversed_;
+    /// The rank of the last key that was visited.
+    std::string last_;
 };
 
 }  // namespace detail

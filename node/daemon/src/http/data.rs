@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
+use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, Plane};
 use odgm_shard_server::containment::planted_panic;
 use uuid::Uuid;
@@ -16,7 +17,7 @@ use super::headers::{accepts_events, add_request_id};
 use super::seats::{Kind, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters, Target, parse_parameters, take_flag};
-use super::{events, file, lines, past, single, topic};
+use super::{events, file, lines, past, single, topic, whole};
 use crate::clients::request::is_change;
 use crate::config::DataAccess;
 
@@ -52,6 +53,12 @@ pub(super) async fn serve(
     let visitor = site.admit(&caller, headers).await?;
     let conditions = Conditions::parse(headers)?;
     if let Target::Objects(objects) = &mut target {
+        if let Some((partition, known)) = objects.partition.zip(records.collections.get(&objects.collection))
+            && partition.0 >= known.record.spec.partitions
+        {
+            visitor.check_query(&objects.key(keys)?)?;
+            return Err(former_partition(known.record.spec.partitions).into());
+        }
         objects.select_captured(&records, &mut parameters)?;
         let client = past::client_at(&site.client, parameters.get("at"))?;
         if let Err(error) = Box::pin(topic::resolve(&client, objects, &head.method, &parameters)).await {
@@ -130,7 +137,11 @@ pub(super) async fn serve(
                 }
                 Plane::Data | Plane::Near | Plane::Event => {
                     conditions.check_untagged()?;
-                    lines::stream(site.clone(), seat.occupy(Kind::Lists)?, objects, parameters).await
+                    let seat = seat.occupy(Kind::Lists)?;
+                    match whole::is_wanted(&objects, &parameters) {
+                        true => Box::pin(whole::stream(site.clone(), seat, objects, parameters)).await,
+                        false => lines::stream(site.clone(), seat, objects, parameters).await,
+                    }
                 }
             }
         }

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::stream;
 use odgm_shard_client::{Event, GridClient, Listed, Previous, Reserved};
 use odgm_shard_protocol::model::Filter;
-use odgm_shard_protocol::model::file::chunk_hash;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, End, Plane};
@@ -26,12 +25,11 @@ use super::headers::invalid;
 use super::newest::Newest;
 use super::past;
 use super::preview::{self, Preview};
+use super::records::{KeyLines, Place, join};
 use super::seats::{Occupied, busy};
 use super::site::Site;
 use super::sweep::Sweep;
 use super::target::{Objects, Parameters, take_flag};
-use crate::json;
-use crate::topics::Decoded;
 
 /// Number of keys or changes in a page.
 const PAGE: u64 = 1000;
@@ -226,7 +224,7 @@ impl Lines {
         if end.partitions != self.layout {
             return Err(former_partition(end.partitions).into());
         }
-        if self.skips_chunks {
+        if self.skips_chunks && self.parameters.get("reverse").is_none_or(|reverse| reverse != "1") {
             end.next = end.next.map(after_chunks);
         }
         if (self.objects.captured.is_narrowed() || self.skips_chunks) && self.limit.is_some() {
@@ -256,18 +254,8 @@ impl Lines {
         Ok(self.join(&lines))
     }
 
-    /// Returns the text of the next records, and closes an array if no partition remains.
     fn join(&self, records: &[impl Display]) -> String {
-        if !self.objects.is_array {
-            return records.iter().map(|record| format!("{record}\n")).collect();
-        }
-        let before = |index| if self.has_begun || index > 0 { ",\n" } else { "[" };
-        let mut text: String =
-            records.iter().enumerate().map(|(index, record)| format!("{}{record}", before(index))).collect();
-        if self.partitions.is_empty() {
-            text.push_str(if self.has_begun || !records.is_empty() { "]\n" } else { "[]\n" });
-        }
-        text
+        join(&self.objects, records, Place { has_begun: self.has_begun, is_last: self.partitions.is_empty() })
     }
 
     async fn fetch_from(
@@ -314,29 +302,8 @@ impl Lines {
     }
 
     fn key_lines(&self, keys: Vec<Listed>) -> Vec<Value> {
-        let Objects { collection, captured, .. } = &self.objects;
-        let (partition, parameters) = (Partition(self.partitions.start), &self.parameters);
-        let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
-        let extent = preview::extent(self.preview, preview::MAX_MESSAGE_IN_JSON);
-        let line = |mut listed: Listed| {
-            let decoded = match with_values && !parameters.contains_key("of") {
-                true => Decoded::replace(captured, &listed.key, &mut listed.found, extent),
-                false => Decoded::Unchanged,
-            };
-            let cut = self.preview.map(|preview| preview.cut(&mut listed.found.value));
-            let mut shown =
-                json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values);
-            if parameters.contains_key("step") {
-                shown["time"] = json!(json::step_time(&listed));
-            } else if captured.is_series() {
-                shown["time"] = json!(json::sample_time(&listed));
-            }
-            captured.named(&listed.key, decoded.annotate(preview::insert(cut, shown)))
-        };
-        let is_skipped = |listed: &Listed| self.skips_chunks && chunk_hash(&listed.key).is_some();
-        keys.into_iter()
-            .filter(|listed| captured.selects(&listed.key) && !is_skipped(listed))
-            .map(line)
-            .collect()
+        let Lines { objects, parameters, preview, skips_chunks, .. } = self;
+        KeyLines { objects, parameters, preview: *preview, skips_chunks: *skips_chunks }
+            .of(Partition(self.partitions.start), keys)
     }
 }

@@ -48,6 +48,8 @@ pub(super) struct Objects {
     pub(super) other_keys: usize,
     /// Whether the partition has the suffix `.json`, which asks for a list as one JSON array.
     pub(super) is_array: bool,
+    /// Whether the partition is `all`, which asks for one list or total instead of one for each partition.
+    pub(super) is_whole: bool,
 }
 
 impl Target {
@@ -84,12 +86,13 @@ impl Target {
             }
             pattern = key;
         }
+        let is_whole = partition == "all";
         let partition = match partition.as_str() {
             "**" if pattern.is_empty() => {
                 pattern = partition;
                 None
             }
-            "*" => None,
+            "*" | "all" => None,
             number => Some(Partition(number.parse().map_err(|_| invalid(SHAPE))?)),
         };
         Ok(Some(Target::Objects(Objects {
@@ -100,6 +103,7 @@ impl Target {
             captured: CapturedNames::default(),
             other_keys: 0,
             is_array,
+            is_whole,
         })))
     }
 
@@ -138,6 +142,7 @@ impl Target {
             captured: CapturedNames::default(),
             other_keys: 0,
             is_array: false,
+            is_whole: false,
         };
         parameters.insert(CAPTURED.to_owned(), name);
         Ok(Some(Target::Objects(objects)))

@@ -45,6 +45,8 @@ class Client:
         self._captures: dict[str, list[Capture]] = {}
         self.separators: dict[str, str | None] = {}
         self._rid_window = 60.0
+        self.formats = 0
+        """The cluster format, once any metadata has been fetched."""
         self.routes: dict[tuple[str, str], Routes] = {}
         """By plane and collection. `partitions` fetches them."""
         self._routes_requested: dict[str, float] = {}
@@ -133,6 +135,7 @@ class Client:
     def _remember(self, collection: str, attempt: Attempt) -> int:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
         self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
+        self.formats = meta.get("formats", 0)
         self._captures[collection] = [Capture(capture) for capture in meta.get("capture", ())]
         self.separators[collection] = meta.get("partition_by")
         self._fetched[collection] = time.monotonic()

@@ -19,7 +19,8 @@ from ._values import Event, Item, Moment, key_order
 Scalar: TypeAlias = str | int | float | bool | None
 Where: TypeAlias = Iterable[tuple[str, str, Scalar]]
 """Conditions such as `[("/battery", "<", 20), ("/status", "==", "idle")]`, all of which must hold."""
-_Ranked: TypeAlias = tuple[tuple[Any, ...], Item]
+_Rank: TypeAlias = tuple[Any, ...]
+_Ranked: TypeAlias = tuple[_Rank, Item]
 
 PAGE = 1000
 """Default and maximum number of keys or changes in a page."""
@@ -33,6 +34,9 @@ _OPERATORS = {
     ">=": "ge",
 }
 _UNLIMITED = 2**63 - 1
+_HELD_BYTES = 16 << 20
+"""The size of the pages of all partitions together."""
+_PAGE_BYTES_FORMATS = 8
 
 
 class Selection(TypedDict, total=False):
@@ -42,6 +46,8 @@ class Selection(TypedDict, total=False):
     """Selects the ids from this one on or, if the pattern names one object, its entries from this name on."""
     stop: str | None
     """Like `start`, for the names before this one."""
+    reverse: bool
+    """Lists in descending order. Not with `index`."""
     where: Where
     """Conditions on JSON fields: a JSON pointer, one of `== != < <= > >=`, and a value."""
     index: str
@@ -64,6 +70,14 @@ class Totals:
     """An exact `int` if all numbers are integers."""
     min: float | None
     max: float | None
+
+
+@dataclass(slots=True)
+class _Descending:
+    key: tuple[str, str]
+
+    def __lt__(self, other: "_Descending") -> bool:
+        return other.key < self.key
 
 
 class Listing:
@@ -105,8 +119,7 @@ class Listing:
         if limit is not None and limit < 0:
             raise InvalidParameter(f"limit must be 0 or more, not {limit}")
         size = min(page_size, limit or page_size)
-        listed = self._in_index_order if "index" in self._parameters else self._in_turn
-        return self._first(listed(size, keys_only), math.inf if limit is None else limit)
+        return self._first(self._merged(size, keys_only), math.inf if limit is None else limit)
 
     @fails_after_cancellation
     async def _first(self, items: AsyncIterator[Item], limit: float) -> AsyncGenerator[Item, None]:
@@ -115,57 +128,40 @@ class Listing:
             limit -= 1
             yield item
 
-    async def _in_turn(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
-        returned: list[tuple[int, tuple[int, tuple[str, str]]]] = []
-        """For each earlier layout: its number of partitions, and the partition and the key that were reached."""
+    async def _merged(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
+        last: _Rank = ()
         while True:
-            reached = (0, ("", ""))
+            parameters = {"keys": keys_only, **self._page_limits(size)}
+            runs = [self._ranked(number, parameters) for number in self._partitions]
             try:
-                for partition in self._partitions:
-                    reached = (partition, ("", ""))
-                    async for page in self._pages(
-                        partition, {"limit": size, "keys": keys_only}
-                    ):
-                        for item in self._items(page):
-                            order = key_order(item)
-                            reached = (partition, order)
-                            if all(
-                                (self._client.partition_of(self._collection, order[0], count), order) > last
-                                for count, last in returned
-                            ):
-                                yield item
-                return
-            except WrongPartition:
-                returned.append((self._count, reached))
-                await self._follow_repartition()
-
-    async def _in_index_order(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
-        last: tuple[Any, ...] = ()
-        while True:
-            # The merge holds one page of each partition.
-            share = min(size, max(2 * size // len(self._partitions), 16))
-            parameters = {"limit": share, "keys": keys_only}
-            runs = [self._indexed(number, parameters) for number in self._partitions]
-            try:
-                async for position, item in _merge(runs):
-                    if position > last:
-                        last = position
+                async for rank, item in runs[0] if len(runs) == 1 else _merge(runs):
+                    if last < rank:
+                        last = rank
                         yield item
                 return
             except WrongPartition:
                 await self._follow_repartition()
+
+    def _page_limits(self, size: int) -> dict[str, int]:
+        """The merge holds one page of each partition."""
+        share = min(size, max(2 * size // len(self._partitions), 16))
+        if self._client.formats < _PAGE_BYTES_FORMATS or len(self._partitions) == 1:
+            return {"limit": share}
+        return {"limit": share if "index" in self._parameters else size, "bytes": _HELD_BYTES // len(self._partitions)}
 
     async def _follow_repartition(self) -> None:
         """Adopts the present number of partitions. While the nodes switch, it may not have changed yet."""
         self._count = await self._client.fetch_partitions(self._collection)
         self._partitions = self._client.partitions_of(self._collection, self._pattern, self._count)
 
-    async def _indexed(
-        self, partition: int, parameters: Mapping[str, object]
-    ) -> AsyncIterator[_Ranked]:
-        async for page in self._pages(partition, {**parameters, "indexed": True}):
-            for value, item in zip(page.end["indexed"], self._items(page), strict=True):
-                yield (_index_order(value), key_order(item)), item
+    async def _ranked(self, partition: int, parameters: Mapping[str, object]) -> AsyncIterator[_Ranked]:
+        is_indexed, is_reversed = "index" in self._parameters, "reverse" in self._parameters
+        async for page in self._pages(partition, {**parameters, "indexed": is_indexed or None}):
+            for number, item in enumerate(self._items(page)):
+                if is_indexed:
+                    yield (_index_order(page.end["indexed"][number]), key_order(item)), item
+                else:
+                    yield (_Descending(key_order(item)),) if is_reversed else key_order(item), item
 
     def _items(self, page: Attempt) -> Iterator[Item]:
         return (
@@ -299,6 +295,8 @@ def _parameters(selection: Selection) -> dict[str, object]:
     ]:
         parameters["where"] = _encode.to_json(conditions)
     parameters |= {bound: given.get(bound) for bound in ("start", "stop")}
+    if selection.get("reverse"):
+        parameters["reverse"] = True
     if selection.get("local"):
         parameters["cons"] = "local"
     if (at := selection.get("at")) is not None:

@@ -92,6 +92,8 @@ pub struct Selection {
     last: Option<NonZeroU32>,
     has_payloads: bool,
     is_of_previous: bool,
+    is_reversed: bool,
+    page_bytes: Option<u64>,
 }
 
 /// The ids or entry names from `start` up to but excluding `stop`, compared bytewise.
@@ -142,6 +144,8 @@ impl Selection {
             last: None,
             has_payloads: true,
             is_of_previous: false,
+            is_reversed: false,
+            page_bytes: None,
         }
     }
 
@@ -197,6 +201,28 @@ impl Selection {
     /// Returns whether a replay has the replaced values instead of the new ones.
     pub fn is_of_previous(&self) -> bool {
         self.is_of_previous
+    }
+
+    /// Asks a list for descending order.
+    #[must_use]
+    pub fn reversed(self) -> Self {
+        Selection { is_reversed: true, ..self }
+    }
+
+    /// Returns whether a list is in descending order.
+    pub fn is_reversed(&self) -> bool {
+        self.is_reversed
+    }
+
+    /// Asks a list to end its page before it exceeds this size.
+    #[must_use]
+    pub fn with_page_bytes(self, page_bytes: Option<u64>) -> Self {
+        Selection { page_bytes, ..self }
+    }
+
+    /// Returns the argument of [`Selection::with_page_bytes`].
+    pub fn page_bytes(&self) -> Option<u64> {
+        self.page_bytes
     }
 
     /// Returns how a list thins out the samples.

@@ -157,6 +157,16 @@ pub fn read(
             "last and step cannot be combined with pack, tally, index, where, count or an aggregate",
         ));
     }
+    if let DataQuery::Wildcard(selection) = &query {
+        let is_bulk = parameters.packed || parameters.tally;
+        if selection.is_reversed() && (is_bulk || is_of_samples || parameters.find.is_some()) {
+            return Err(Refusal::parameter(
+                "reverse cannot be combined with index, last, step, pack or tally",
+            ));
+        } else if selection.page_bytes().is_some() && (is_bulk || !parameters.end) {
+            return Err(Refusal::parameter("bytes needs end=1, and neither pack nor tally"));
+        }
+    }
     if parameters.packed && !is_plain_list {
         return Err(Refusal::parameter(
             "pack needs a key with wildcards, and no index, where, count or aggregate",
@@ -174,6 +184,11 @@ pub fn read(
     }
     Ok(Some(ReadRequest { query, parameters }))
 }
+
+/// The cluster format from which all nodes accept `bytes` in a list.
+pub const PAGE_BYTES_FORMATS: u32 = 8;
+/// What a key counts towards `bytes`, in addition to its payload and attachment.
+pub const KEY_BYTES: usize = 512;
 
 /// Applies the parameters that select keys by their names.
 fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery, Refusal> {
@@ -193,9 +208,12 @@ fn narrowed(query: DataQuery, parser: &mut ParameterParser) -> Result<DataQuery,
     {
         return Err(Refusal::parameter("last or step needs the entries of one object: OBJECT/*"));
     }
+    let (is_reversed, page_bytes) = (parser.flag("reverse")?, parser.positive("bytes")?);
     match query {
         DataQuery::Wildcard(selection) => {
-            Ok(DataQuery::Wildcard(selection.within(range).thinned(thinning).with_last(last)))
+            let selection =
+                selection.within(range).thinned(thinning).with_last(last).with_page_bytes(page_bytes);
+            Ok(DataQuery::Wildcard(if is_reversed { selection.reversed() } else { selection }))
         }
         concrete if range.is_unbounded() => Ok(concrete),
         DataQuery::Concrete(_) => Err(Refusal::parameter("start and stop need a key with wildcards")),

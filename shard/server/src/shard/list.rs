@@ -3,6 +3,7 @@
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::end::Indexed;
 use odgm_shard_protocol::protocol::refusal::not_found;
+use odgm_shard_protocol::protocol::request::KEY_BYTES;
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor};
 use odgm_storage::data::index::IndexValue;
 use odgm_transport::session::{ReplyStream, Sample};
@@ -119,6 +120,10 @@ impl<R: Runtime> RequestHandler<R> {
                 let rows = reader.read_decoding(times, of_object).map_err(refusal::of)?;
                 Box::new(rows.map(|row| row.map(|it| (None, it.key, Record { time: it.time, ..it.record }))))
             }
+            None if selection.is_reversed() => {
+                let rows = view.list_backward(selection, list.after.as_ref(), &check).map_err(refusal::of)?;
+                Box::new(rows.map(|row| row.map(|(key, record)| (None, key, record))))
+            }
             None => {
                 let rows = view.candidates(selection, &list.filter, list.after.as_ref(), list.limit);
                 Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))
@@ -168,6 +173,7 @@ impl<R: Runtime> RequestHandler<R> {
             (R::Instant::now(), list.evaluates() && list.end && list.limit.is_some());
         let halfway = may_end_early.then(|| start + (deadline.max(start) - start) / 2);
         let (mut page, mut last) = (Summary::default(), None);
+        let mut bytes = 0;
         for row in rows {
             let ((position, terms), sample) = row.map_err(refusal::of)?;
             let (is_undecodable, terms) = (terms.is_err(), terms.unwrap_or_default());
@@ -175,7 +181,9 @@ impl<R: Runtime> RequestHandler<R> {
             // After a full page, the search for another match decides whether the END record has a cursor.
             let is_full =
                 list.limit.is_some_and(|limit| page.count >= limit) && (terms.is_some() || !list.end);
-            if is_full || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
+            bytes += sample.as_ref().map_or(0, |sample| (sample.size() + KEY_BYTES) as u64);
+            let is_too_large = page.count > 0 && list.selection.page_bytes().is_some_and(|most| bytes > most);
+            if is_full || is_too_large || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
                 return Ok(Some(Summary { next: last, ..page }));
             }
             if self.stop.is_cancelled() {

@@ -21,6 +21,23 @@ use crate::{Error, Result};
 /// Maximum number of rows to read through instead of seeking. Opening a scan costs about as much.
 const JUMP_ROWS: u64 = 32;
 
+/// Returns the first row that a selection may need, and the row after the last. `None` if it is empty.
+pub(super) fn row_range(selection: &Selection) -> Option<(Bytes, Option<Bytes>)> {
+    let bytes = |name: &String| Bytes::copy_from_slice(name.as_bytes());
+    let (prefix, stop) = match selection.object().map(ObjectId::parse).transpose().ok()? {
+        Some(object) => (
+            Bytes::from([object.as_str().as_bytes(), &[0]].concat()),
+            selection.entries().stop.as_ref().map(|stop| layout::entries_from(&object, stop)),
+        ),
+        None => (
+            Bytes::copy_from_slice(selection.object_head()?.as_bytes()),
+            selection.ids().stop.as_ref().map(bytes),
+        ),
+    };
+    let end = layout::prefix_end(&prefix).into_iter().chain(stop).min();
+    Some((selection.ids().start.iter().map(bytes).fold(prefix, Ord::max), end))
+}
+
 /// A lazy iterator over the selected keys of a view.
 pub(crate) struct Listing<'a> {
     view: &'a dyn DataView,
@@ -72,24 +89,11 @@ impl<'a> Listing<'a> {
         after: Option<&ObjectKey>,
     ) -> Self {
         let mut listing = Listing::empty(view, visibility, selection, after);
-        let Some(head) = selection.object_head() else { return listing };
-        let bytes = |name: &String| Bytes::copy_from_slice(name.as_bytes());
-        let (prefix, stop) = match selection.object().map(ObjectId::parse) {
-            Some(Ok(object)) => (
-                Bytes::from([object.as_str().as_bytes(), &[0]].concat()),
-                selection.entries().stop.as_ref().map(|stop| layout::entries_from(&object, stop)),
-            ),
-            Some(Err(_)) => return listing,
-            None => (Bytes::copy_from_slice(head.as_bytes()), selection.ids().stop.as_ref().map(bytes)),
-        };
-        listing.end = layout::prefix_end(&prefix)
-            .into_iter()
-            .chain(stop)
-            .min()
-            .map_or(Bound::Unbounded, Bound::Excluded);
+        let Some((from, to)) = row_range(selection) else { return listing };
+        listing.end = to.map_or(Bound::Unbounded, Bound::Excluded);
         // Resume at the head of the object of `after`, because a reply needs its metadata.
         let resume = after.map(|after| layout::head_key(&after.object));
-        listing.seek(selection.ids().start.iter().map(bytes).chain(resume).fold(prefix, Ord::max));
+        listing.seek(resume.into_iter().fold(from, Ord::max));
         listing
     }
 

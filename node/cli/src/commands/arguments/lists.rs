@@ -22,6 +22,9 @@ pub struct List {
     /// List only the ids, or the entries of one object, before this name.
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     pub stop: Option<String>,
+    /// List in descending order.
+    #[arg(long, conflicts_with = "index")]
+    pub reverse: bool,
     /// Maximum number of results.
     #[arg(long)]
     pub limit: Option<usize>,

@@ -153,8 +153,8 @@ class Collection:
     ) -> Iterator[Item]:
         """Iterates over the keys that match a pattern: `*` for objects, `**` with entries, `r$*` for a prefix.
 
-        With `index`, the order is that of the index across all partitions. Otherwise each partition is listed in turn,
-        in key order. Pages are fetched as needed, and each is a separate consistent view.
+        The order is that of the ids and entry names or, with `index`, that of the index.
+        Pages are fetched as needed, and each is a separate consistent view.
         """
         listing = Listing(self._client, self.name, pattern, selection)
         run(listing.start())
