@@ -1,5 +1,5 @@
 // The own names of captured keys, for places where the node sends only the stored key. This is the inverse of the
-// mapping in shard/state/src/cluster/capture/mapping.rs.
+// mapping in shard/protocol/src/model/naming.rs.
 
 /** @typedef {{keys: string, strip_prefix?: boolean, object_chunks?: number, series?: string}} Capture */
 

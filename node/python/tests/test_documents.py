@@ -22,7 +22,8 @@ def output(node: Node | TemporaryNode, *arguments: str | Path) -> str:
 
 
 @pytest.mark.parametrize(
-    "page", ["python.md", "asyncio.md", "locks.md", "queues.md", "queries.md", "files.md", "testing.md"]
+    "page",
+    ["python.md", "asyncio.md", "locks.md", "queues.md", "queries.md", "paging.md", "transactions.md", "files.md", "testing.md"],
 )
 def test_the_manual_runs_and_prints_what_its_comments_say(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(PROGRAM.parent))

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::resume::{Resumed, Step};
+use super::track::Start;
 use super::{ClientError, Collection, Event, Found, Listed, Result};
 
 /// Interval at which a cache confirms with each partition that it has missed nothing.
@@ -20,7 +21,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A local copy of keys with their values. Reads are synchronous and send no request.
 ///
-/// The changes of a partition are applied one key at a time and in order, usually within milliseconds. While
+/// The changes of a partition are applied in order and as whole transactions, usually within milliseconds. While
 /// the cluster is unreachable the cache keeps its values, and [`Cache::is_current`] turns false. It catches
 /// up by itself, also after the history was compacted or the collection was created again. A key that
 /// expires stays until its delete event arrives. The revision and version of a value are those of its object
@@ -67,7 +68,7 @@ impl Collection<'_> {
     /// `UNSUPPORTED` if the collection has no events, `FORBIDDEN` without the permissions `read` and
     /// `events`, and [`ClientError::Unknown`] if a partition does not reply.
     pub async fn cache(&self, pattern: &str) -> Result<Cache> {
-        let mut changes = self.watch_with_values(pattern).await?;
+        let mut changes = self.watch_listed(pattern, Start::Commits).await?;
         changes.check_interval = CHECK_INTERVAL;
         let (shared, start) = (Arc::new(Shared::default()), Instant::now());
         let (sender, status) = watch::channel(Status::default());
@@ -167,7 +168,7 @@ async fn follow(mut changes: Resumed<'static>, shared: Arc<Shared>, status: watc
         };
         match step {
             Ok(Step::Change(_, event)) => {
-                shared.apply(event);
+                shared.apply([event].into_iter().chain(changes.take_ready()));
                 tokio::task::coop::consume_budget().await;
             }
             Ok(Step::Progress) => status.send_modify(|status| {
@@ -184,15 +185,17 @@ async fn follow(mut changes: Resumed<'static>, shared: Arc<Shared>, status: watc
 }
 
 impl Shared {
-    fn apply(&self, Event { key, deleted, mut found, .. }: Event) {
-        // A received value shares the memory of a much larger network buffer.
-        found.value = Bytes::copy_from_slice(&found.value);
-        found.attachment = Bytes::copy_from_slice(&found.attachment);
+    fn apply(&self, commits: impl Iterator<Item = Event>) {
         let mut values = self.values.write().unwrap_or_else(PoisonError::into_inner);
-        if deleted {
-            values.remove(&key);
-        } else {
-            values.insert(key, found);
+        for Event { key, deleted, mut found, .. } in commits {
+            // A received value shares the memory of a much larger network buffer.
+            found.value = Bytes::copy_from_slice(&found.value);
+            found.attachment = Bytes::copy_from_slice(&found.attachment);
+            if deleted {
+                values.remove(&key);
+            } else {
+                values.insert(key, found);
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A convenience API for collections. Keys are strings such as `alice/email`, and options are builder
-//! methods.
+//! A convenience API for collections. Keys are strings such as `alice/email`, or the own names of captured keys.
+//! Options are builder methods.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -13,8 +13,10 @@ use futures_util::future::BoxFuture;
 use odgm_shard_protocol::model::{ClaimToken, Condition};
 use odgm_shard_protocol::object::id::NameError;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::duration_text;
 
+use super::names::Resolved;
 use super::{
     Acknowledged, ClientError, Consistency, Edit, Found, GridClient, Lister, Put, Result, Selected, Watch,
 };
@@ -86,7 +88,24 @@ impl<'a> Collection<'a> {
     /// # Errors
     /// As [`GridClient::find`].
     pub async fn get(&self, key: &str) -> Result<Option<Found>> {
-        self.client.find(&self.name, &parse(key)?, Consistency::Strongest).await
+        let Resolved { key, earlier, .. } = self.client.resolve(&self.name, key).await?;
+        match (self.client.find(&self.name, &key, Consistency::Strongest).await?, earlier) {
+            (None, Some(earlier)) => {
+                match Box::pin(self.client.find(&self.name, &earlier, Consistency::Strongest)).await {
+                    Err(error) if error.code() == Some(Code::Forbidden) => Ok(None),
+                    found => found,
+                }
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Returns the stored key of an own name, and any other key as it is. The methods of [`GridClient`] take stored keys.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid, or `@meta` does not reply.
+    pub async fn stored_key(&self, name: &str) -> Result<ObjectKey> {
+        Ok(self.client.resolve(&self.name, name).await?.key)
     }
 
     /// Sets a value when awaited.
@@ -194,7 +213,13 @@ impl<'a> Collection<'a> {
     }
 
     fn change<W>(&self, key: &str, what: W) -> Change<'a, W> {
-        Change { collection: self.clone(), key: parse(key), what, condition: Condition::None, rid: None }
+        Change {
+            collection: self.clone(),
+            key: Ok(key.to_owned()),
+            what,
+            condition: Condition::None,
+            rid: None,
+        }
     }
 }
 
@@ -227,7 +252,7 @@ impl<'a> Collection<'a> {
 #[must_use = "a change does nothing unless awaited"]
 pub struct Change<'a, W> {
     collection: Collection<'a>,
-    key: Result<ObjectKey>,
+    key: Result<String>,
     what: W,
     condition: Condition,
     rid: Option<String>,
@@ -373,14 +398,18 @@ impl<'a, W: Into<Edit> + Send + 'a> IntoFuture for Change<'a, W> {
     fn into_future(self) -> Self::IntoFuture {
         async move {
             let Collection { client, name, .. } = &self.collection;
-            client.edit(name, &self.key?, self.what.into(), self.condition, self.rid.as_deref()).await
+            let (mut resolved, edit) = (client.resolve(name, &self.key?).await?, self.what.into());
+            let is_delete = matches!(edit, Edit::Delete);
+            resolved.earlier.take_if(|_| matches!(edit, Edit::Put(_)) && self.condition == Condition::None);
+            let (key, hidden) = client.locate(name, resolved).await?;
+            let done = client.edit(name, &key, edit, self.condition, self.rid.as_deref()).await?;
+            if let Some(hidden) = hidden.filter(|_| is_delete) {
+                Box::pin(client.edit(name, &hidden, Edit::Delete, Condition::None, None)).await?;
+            }
+            Ok(done)
         }
         .boxed()
     }
-}
-
-fn parse(key: &str) -> Result<ObjectKey> {
-    key.parse().map_err(invalid)
 }
 
 pub(super) fn invalid(refused: NameError) -> ClientError {

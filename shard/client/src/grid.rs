@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 use super::batcher::Batcher;
 use super::buffer::SharedBuffer;
 use super::endpoints::{self, MovingSession, Pending};
+use super::known_captures::KnownCaptures;
 use super::permissions::{Permissions, Roles};
 use super::routes::{Route, Routes};
 use super::turns::Turns;
@@ -61,6 +62,7 @@ pub struct GridClient {
     pub(super) session: Arc<dyn Session>,
     pub(super) options: Arc<ClientOptions>,
     known: Arc<Mutex<Known>>,
+    pub(super) captures: Arc<KnownCaptures>,
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
     /// The cluster format that `@meta` last reported, or 0.
@@ -134,6 +136,7 @@ impl GridClient {
             known,
             rid_window_ms,
             formats: Arc::default(),
+            captures: Arc::default(),
             permissions,
             refreshing,
             buffer_bytes: usize::MAX,
@@ -196,6 +199,7 @@ impl GridClient {
     }
 
     pub(crate) fn forget(&self, collection: &CollectionName) {
+        self.captures.forget(collection);
         self.lock().remove(collection);
     }
 

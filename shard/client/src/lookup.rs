@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::ask::{Question, Repeats};
+use super::known_captures::Described;
 use super::{CollectionMeta, GridClient, Identity, Result, wire};
 
 /// The fields of `@meta` that do not describe the collection.
@@ -23,6 +24,8 @@ struct Remembers {
     rid_window_ms: Option<u64>,
     #[serde(default)]
     formats: u32,
+    #[serde(default, deserialize_with = "crate::lenient::structs")]
+    capture: Vec<Described>,
 }
 
 #[derive(Deserialize)]
@@ -148,7 +151,8 @@ impl GridClient {
         let repeats = Repeats::Harmless;
         let question = Question { call, collection: None, rid: None, changes: false, repeats };
         let answer = self.ask(&question).await?;
-        let Remembers { rid_window_ms, formats } = wire::json(&answer)?;
+        let Remembers { rid_window_ms, formats, capture } = wire::json(&answer)?;
+        self.captures.set(collection, &capture);
         self.formats.store(formats, Ordering::Relaxed);
         if let Some(window) = rid_window_ms {
             self.rid_window_ms.store(window, Ordering::Relaxed);

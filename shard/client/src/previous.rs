@@ -69,21 +69,19 @@ impl PreviousValues {
         if fetched.incarnation != incarnation || !fetched.revisions.contains(&revision) {
             let (from, hex) = (revision.to_string(), format!("{:032x}", u128::from_be_bytes(incarnation)));
             let parameters = [("previous", "1"), ("from", &from), ("incarnation", &hex), ("limit", PAGE)];
-            let (answers, end) = match self
-                .client
-                .replay(&self.collection, change.partition, &self.pattern, &parameters)
-                .await
-            {
-                Err(error)
-                    if matches!(
-                        error.code(),
-                        Some(Code::Compacted | Code::NoCollection | Code::WrongPartition)
-                    ) =>
-                {
-                    return Ok(Previous::Unknown);
-                }
-                page => page?,
-            };
+            let pattern = self.client.resolve_pattern(&self.collection, &self.pattern).await?;
+            let (answers, end) =
+                match self.client.replay(&self.collection, change.partition, &pattern, &parameters).await {
+                    Err(error)
+                        if matches!(
+                            error.code(),
+                            Some(Code::Compacted | Code::NoCollection | Code::WrongPartition)
+                        ) =>
+                    {
+                        return Ok(Previous::Unknown);
+                    }
+                    page => page?,
+                };
             let next = end.next.and_then(|next| next.parse().ok()).unwrap_or(revision);
             *fetched = Fetched { incarnation, revisions: revision..next, answers: answers.into() };
         }

@@ -1,6 +1,6 @@
 //! Replays of the retained changes of a partition, and the history of a key.
 
-use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::{Code, End, Plane};
 
 use super::error::invalid;
@@ -13,8 +13,8 @@ impl Collection<'_> {
     /// # Errors
     /// As [`GridClient::history`].
     pub async fn history(&self, key: &str) -> Result<Vec<Event>> {
-        let key = key.parse::<ObjectKey>().map_err(|error| ClientError::Invalid(error.to_string()))?;
-        self.client.history(self.name(), &key).await
+        let resolved = self.client.resolve(self.name(), key).await?;
+        self.client.history_of(self.name(), &resolved.key.object, &resolved.pattern()).await
     }
 }
 
@@ -25,16 +25,26 @@ impl GridClient {
     /// # Errors
     /// `UNSUPPORTED` if the collection has no events; [`ClientError::Unknown`] if no complete reply arrives.
     pub async fn history(&self, collection: &CollectionName, key: &ObjectKey) -> Result<Vec<Event>> {
+        self.history_of(collection, &key.object, &key.to_string()).await
+    }
+
+    /// Returns the retained changes of those keys of an object that match a pattern.
+    async fn history_of(
+        &self,
+        collection: &CollectionName,
+        object: &ObjectId,
+        pattern: &str,
+    ) -> Result<Vec<Event>> {
         loop {
-            let partition = self.partition(collection, &key.object).await?;
-            match self.replay(collection, partition, &key.to_string(), &[]).await {
+            let partition = self.partition(collection, object).await?;
+            match self.replay(collection, partition, pattern, &[]).await {
                 Ok((events, _)) => return Ok(events),
                 Err(error) => {
                     // The collection may have another number of partitions now.
                     self.forget(collection);
                     let may_have_moved =
                         matches!(error.code(), Some(Code::WrongPartition | Code::NoCollection));
-                    if !may_have_moved || self.partition(collection, &key.object).await? == partition {
+                    if !may_have_moved || self.partition(collection, object).await? == partition {
                         return Err(error);
                     }
                 }

@@ -94,6 +94,7 @@ impl Collection<'_> {
     /// # Errors
     /// Fails if the pattern is invalid or forbidden, the session fails, or `@meta` does not reply.
     pub async fn watch_from_now(&self, pattern: &str) -> Result<Resumed<'static>> {
+        let pattern = &self.client.resolve_pattern(self.name(), pattern).await?;
         self.client.watch_from(self.name(), pattern, None, |_| None).await
     }
 
@@ -119,7 +120,12 @@ impl Collection<'_> {
     /// # Errors
     /// As [`Collection::watch_from_now`].
     pub async fn watch_with_values(&self, pattern: &str) -> Result<Resumed<'static>> {
-        let mut watch = Resumed::open(&self.client, self.name(), pattern, None, Start::Values).await?;
+        self.watch_listed(pattern, Start::Values).await
+    }
+
+    pub(super) async fn watch_listed(&self, pattern: &str, start: Start) -> Result<Resumed<'static>> {
+        let pattern = &self.client.resolve_pattern(self.name(), pattern).await?;
+        let mut watch = Resumed::open(&self.client, self.name(), pattern, None, start).await?;
         watch.live.check_permission().await?;
         Ok(watch)
     }
@@ -211,9 +217,17 @@ impl Resumed<'_> {
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             // Subscribe first, so that changes that a replay misses arrive as events.
-            let live =
-                client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?;
-            let max_age = if matches!(start, Start::Exact(_)) { Duration::MAX } else { Duration::ZERO };
+            let live = match start {
+                Start::Commits => client.watch_commits(collection, pattern).await?,
+                _ => {
+                    client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?
+                }
+            };
+            let max_age = if matches!(start, Start::Exact(_) | Start::Commits) {
+                Duration::MAX
+            } else {
+                Duration::ZERO
+            };
             let meta = client.recent_meta(collection, max_age).await?;
             let selected = Selected {
                 collection: collection.clone(),
@@ -236,7 +250,7 @@ impl Resumed<'_> {
                 awaited: HashMap::new(),
                 wake: Instant::now(),
                 check_interval: CHECK_INTERVAL,
-                is_starting: start == Start::Values,
+                is_starting: matches!(start, Start::Values | Start::Commits),
                 was_recreated: false,
                 ready: Ready::new(),
                 advanced: Vec::new(),
@@ -354,10 +368,17 @@ impl Resumed<'_> {
         }
     }
 
+    /// Removes the changes that are ready, for a caller that needs no places.
+    pub(super) fn take_ready(&mut self) -> impl Iterator<Item = Event> {
+        std::mem::take(&mut self.ready).into_iter().map(|(_, event)| event)
+    }
+
     fn receive(&mut self, event: Event) {
         let partition = event.partition;
         let Some(track) = self.tracks.get_mut(&partition) else { return };
-        track.receive(event, Instant::now(), &mut self.ready);
+        let now = Instant::now();
+        track.note_commit(&event, self.live.commit_end, now);
+        track.receive(event, now, &mut self.ready);
         if self.requests.len() < REQUESTS && !self.is_starting && !self.awaited.contains_key(&partition) {
             self.wake = self.wake.min(track.next_request());
         }
@@ -438,6 +459,12 @@ impl Resumed<'_> {
     /// Starts again in a new incarnation of the collection, whose partitions may differ.
     fn recreated(&mut self, meta: Arc<CollectionMeta>) -> Result<()> {
         let known: Vec<_> = self.tracks.values_mut().flat_map(Track::take_known).collect();
+        let held: Vec<_> = self
+            .tracks
+            .values_mut()
+            .flat_map(|track| &mut track.commits)
+            .flat_map(|it| it.release_all())
+            .collect();
         (self.meta, self.was_recreated) = (meta, true);
         if self.start == Start::Now {
             self.track_partitions(Start::Revision(1));
@@ -448,6 +475,12 @@ impl Resumed<'_> {
         for (key, version) in known {
             if let Some(track) = self.tracks.get_mut(&self.meta.partition(&key.object)) {
                 track.add_known(key, version);
+            }
+        }
+        for change in held {
+            let track = self.tracks.get_mut(&self.meta.partition(&change.1.key.object));
+            if let Some(commits) = track.and_then(|track| track.commits.as_mut()) {
+                commits.hold(0, change);
             }
         }
         self.tracks.values_mut().for_each(Track::list);

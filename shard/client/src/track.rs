@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Event;
 use super::catch_up::{Place, Reply, Request};
+use super::commits::Commits;
 use super::listed::{KnownKeys, PageRevisions, Version};
 use super::page::Listed;
 
@@ -51,6 +52,8 @@ pub(super) enum Start {
     Revision(u64),
     /// With the current values. Recovers by a list, and returns its differences.
     Values,
+    /// Like `Values`, but only whole commits become ready.
+    Commits,
     /// At the current revision. Reports the loss and never lists, so it needs no permission to read.
     Now,
     /// At a revision. Returns every error, and leaves the recovery to the caller.
@@ -86,6 +89,9 @@ pub(super) struct Track {
     capacity: Capacity,
     listed: PageRevisions,
     keys: Option<KnownKeys>,
+    pub(super) commits: Option<Commits<(Seen, Event)>>,
+    /// When the last event arrived before which all commits were complete.
+    opened: Instant,
     /// The continuity of the object, if the watch covers only one.
     object: Option<Continuity>,
     /// Maximum number of changes in the next page of a replay.
@@ -153,7 +159,7 @@ impl Track {
     ) -> Self {
         let (phase, next) = match start {
             Start::Revision(revision) | Start::Exact(revision) => (Phase::Following, revision),
-            Start::Values => (Phase::Listing(None), 0),
+            Start::Values | Start::Commits => (Phase::Listing(None), 0),
             Start::Now => (Phase::Unplaced, 0),
         };
         Track {
@@ -166,7 +172,9 @@ impl Track {
             pending_bytes: 0,
             capacity,
             listed: PageRevisions::default(),
-            keys: (start == Start::Values).then(KnownKeys::default),
+            keys: matches!(start, Start::Values | Start::Commits).then(KnownKeys::default),
+            commits: (start == Start::Commits).then(Commits::new),
+            opened: now,
             object: is_one_object.then(Continuity::default),
             page: if capacity.bytes < PAGE_BYTES { *PAGES.start() } else { PAGE },
             max_page: usize::MAX,
@@ -198,8 +206,44 @@ impl Track {
 
     /// Returns when the next request is needed.
     pub(super) fn next_request(&self) -> Instant {
-        let has_gap = !self.pending.is_empty() && self.synced.is_some() && self.phase == Phase::Following;
-        if has_gap { self.due.min(self.asked + GAP_PAUSE) } else { self.due }
+        let since = match &self.commits {
+            _ if self.synced.is_none() || self.phase != Phase::Following => return self.due,
+            _ if !self.pending.is_empty() => self.asked,
+            // The rest of the commit may be lost, or concern other keys.
+            Some(commits) if commits.is_open() => self.asked.max(self.opened),
+            _ => return self.due,
+        };
+        self.due.min(since + GAP_PAUSE)
+    }
+
+    /// Takes the last revision of the commit of a live event, if it is known. Call it before [`Track::receive`].
+    pub(super) fn note_commit(&mut self, event: &Event, end: Option<u64>, now: Instant) {
+        let Some(commits) = &mut self.commits else { return };
+        if !commits.is_open() {
+            self.opened = now;
+        }
+        if let Some(end) = end
+            .filter(|_| self.place.incarnation.as_deref().and_then(hex_16) == Some(event.found.incarnation))
+        {
+            commits.note_end(end);
+        }
+    }
+
+    /// Makes the complete commits ready. `end` is the revision of a view, which is that of a commit.
+    fn release(&mut self, end: Option<u64>, ready: &mut Ready) {
+        if let Some(commits) = self.commits.as_mut().filter(|_| self.phase == Phase::Following) {
+            end.into_iter().for_each(|end| commits.note_end(end));
+            ready.extend(commits.release(self.place.next));
+        }
+    }
+
+    fn push(&mut self, seen: Seen, event: Event, ready: &mut Ready) {
+        match &mut self.commits {
+            Some(commits) => {
+                commits.hold(if seen == Seen::Listed { 0 } else { event.found.revision }, (seen, event))
+            }
+            None => ready.push_back((seen, event)),
+        }
     }
 
     /// Takes a live event.
@@ -244,6 +288,7 @@ impl Track {
             }
             let Some(event) = self.take_pending() else { return };
             self.accept(Seen::Live, event, ready);
+            self.release(None, ready);
         }
     }
 
@@ -267,7 +312,7 @@ impl Track {
 
     fn emit(&mut self, seen: Seen, event: Event, ready: &mut Ready) {
         if self.keys.as_mut().is_none_or(|keys| keys.note(&event)) {
-            ready.push_back((seen, event));
+            self.push(seen, event, ready);
         }
     }
 
@@ -289,6 +334,7 @@ impl Track {
                 events.into_iter().for_each(|event| self.accept(Seen::Replayed, event, ready));
                 let next = end.next.and_then(|next| next.parse().ok()).unwrap_or(end.revision + 1);
                 self.follow(next.max(self.place.next), end.incarnation);
+                self.release(Some(end.revision), ready);
                 if next <= end.revision {
                     self.due = self.asked;
                     return;
@@ -317,6 +363,7 @@ impl Track {
         }
         let (partition, last) = (self.partition, keys.last().map(|listed| listed.key.clone()));
         self.listed.push(last.filter(|_| end.next.is_some()), end.revision);
+        self.commits.iter_mut().for_each(|commits| commits.note_page(end.revision));
         // An object without a value produces no event.
         for Listed { key, found } in keys.into_iter().filter(|listed| listed.found.has_value()) {
             self.emit(Seen::Listed, Event { partition, key, deleted: false, found }, ready);
@@ -331,7 +378,8 @@ impl Track {
     /// Returns a delete for each known key that the list since [`Track::list`] lacks.
     fn delete_unlisted(&mut self, revision: u64, ready: &mut Ready) {
         if let Some(keys) = &mut self.keys {
-            ready.extend(keys.end_list(self.partition, revision).map(|event| (Seen::Listed, event)));
+            let deletes: Vec<_> = keys.end_list(self.partition, revision).collect();
+            deletes.into_iter().for_each(|event| self.push(Seen::Listed, event, ready));
         }
     }
 
@@ -355,7 +403,10 @@ impl Track {
         let loaded = (is_behind && self.phase == Phase::Listed).then_some(self.listed_at);
         if is_behind {
             self.phase = Phase::Following;
+            // Without the history, the pages cannot be brought to one revision first.
+            ready.extend(self.commits.iter_mut().filter(|_| loaded.is_some()).flat_map(Commits::release_all));
             self.drain(ready);
+            self.release(number("revision"), ready);
             if self.place.next > self.asked_from {
                 let is_complete = number("revision").is_some_and(|last| last < self.place.next);
                 self.synced = if is_complete { Some(self.asked) } else { self.synced.max(loaded) };
@@ -377,6 +428,7 @@ impl Track {
         self.restart(Phase::Listing(None));
         (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
         self.keys.iter_mut().for_each(KnownKeys::start_list);
+        self.commits.iter_mut().for_each(Commits::restart);
     }
 
     /// Starts again at the next event or the current revision.

@@ -68,7 +68,9 @@ impl Collection<'_> {
     /// # Errors
     /// As [`Past::get`](super::Past::get), for any of the partitions.
     pub async fn undo(&self, pattern: &str, to: Moment, until: Option<Moment>) -> Result<Undo> {
-        let (scope, named) = (Scope::new(self, pattern), Instant::now());
+        let named = Instant::now();
+        let pattern = &self.client.resolve_pattern(&self.name, pattern).await?;
+        let scope = Scope::new(self, pattern);
         let partitions = self.client.partitions_of(&self.name, pattern).await?;
         let pages =
             ask_all(partitions.clone(), |partition| scope.first_page(partition, (to, until), named)).await?;

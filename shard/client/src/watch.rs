@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use odgm_shard_protocol::model::{Change, ChangeKind};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition, Value};
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
-use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, pack};
+use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, commit, pack};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample, Timestamp};
 use tokio::sync::mpsc;
@@ -51,6 +51,8 @@ pub struct Watch {
     seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
     /// The first event after a partition went back in time. It is returned after the error that reports this.
     held: Option<Event>,
+    /// The last revision of the commit of the last event, if it tells that.
+    pub(super) commit_end: Option<u64>,
     /// The subscribed key, until it is known that the login may subscribe to it.
     unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
     /// See [`GridClient::monitor`].
@@ -78,6 +80,18 @@ impl GridClient {
         let key = KeyExpr::try_from(format!("{events}{KEY_ONLY}"))
             .map_err(|error| ClientError::Invalid(error.to_string()))?;
         self.subscribe(key, collection, pattern)
+    }
+
+    /// Subscribes to the events that tell the ends of their commits, once all nodes publish those.
+    pub(super) async fn watch_commits(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
+        let key = self
+            .options
+            .keys
+            .matching(Plane::Event, collection, PartitionChunk::Any, pattern)
+            .map_err(invalid)?;
+        self.meta(collection).await?;
+        let is_marked = self.formats.load(Ordering::Relaxed) >= commit::COMMIT_FORMATS;
+        self.subscribe(if is_marked { commit::key(&key) } else { key }, collection, pattern)
     }
 
     pub(super) fn watch_in(
@@ -115,6 +129,7 @@ impl GridClient {
             lost,
             seen: HashMap::new(),
             held: None,
+            commit_end: None,
             unchecked: Some((self.permissions.clone(), key)),
             monitored: self.monitor(collection, pattern, &[Partition(0)]),
             _subscription: subscription,
@@ -158,6 +173,7 @@ impl Watch {
             }
             let Some(mut sample) = self.events.recv().await else { return Ok(None) };
             self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
+            self.commit_end = commit::take_end(&mut sample);
             if let Some(key) = sample
                 .key
                 .as_str()

@@ -15,6 +15,7 @@ pub mod handoff;
 mod index_query;
 mod mirror;
 mod moment;
+pub mod naming;
 pub mod outcome;
 pub mod patch;
 mod record;

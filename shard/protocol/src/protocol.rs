@@ -10,6 +10,7 @@ pub mod batch;
 pub mod bulk;
 mod cause;
 pub mod command;
+pub mod commit;
 pub mod cursor;
 #[doc(hidden)]
 pub mod delta;

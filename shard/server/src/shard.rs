@@ -38,6 +38,7 @@ mod replay;
 mod request;
 mod retention;
 mod series;
+mod series_keys;
 mod serving;
 mod share;
 mod succession;
@@ -177,7 +178,11 @@ impl<R: Runtime> ObjectShard<R> {
             Arc::new(ShardMetrics::new(parts.budget.traffic().write_counts().of(&collection), partition));
         let keys = Keys::new(&parts.root).map_err(|refused| Error::Invalid(refused.to_string()))?;
         let shard = ShardAddress { collection, partition, partitions };
-        let series = Arc::new(Series { limits: parts.limits.clone(), metrics: metrics.clone() });
+        let series = Arc::new(Series {
+            limits: parts.limits.clone(),
+            metrics: metrics.clone(),
+            named: Default::default(),
+        });
         let encoder = ReplyEncoder::new(keys.partitioned_by(partitioner), shard, parts.incarnation)
             .with_series(series.clone());
         let numbers = state.capabilities().object_numbers;

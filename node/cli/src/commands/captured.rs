@@ -3,7 +3,8 @@
 
 use odgm_node_daemon::topics::Topic;
 use odgm_shard_client::{ClientError, Consistency, GridClient};
-use odgm_shard_protocol::model::{ClaimEntry, Selection};
+use odgm_shard_protocol::model::naming::is_stored_form;
+use odgm_shard_protocol::model::{ClaimEntry, Condition, Selection};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
@@ -15,7 +16,7 @@ use crate::output::Failure;
 
 /// Replaces the own names in a command by the stored keys.
 pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Result<(), Failure> {
-    let mut resolver = Resolver { client, last: None };
+    let mut resolver = Resolver { client, last: None, is_missing: false, hidden: Vec::new() };
     let purpose = match &*command {
         Command::Get(_) | Command::Fleet { .. } => Purpose::Newest,
         Command::History(history) if history.key.key().is_some() => Purpose::History,
@@ -25,6 +26,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::List(_) | Command::Watch(_) | Command::History(_) | Command::Undo(_) => Purpose::AllKeys,
         Command::Delete(_) => Purpose::Delete,
         Command::Increment(_) | Command::Merge(_) => Purpose::Edit,
+        Command::Put(put) if !put.if_absent && put.only.condition() == Condition::None => Purpose::Replace,
         _ => Purpose::Write,
     };
     let (keys, patterns) = match command {
@@ -55,6 +57,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         _ => return Ok(()),
     };
     for key in keys {
+        resolver.find_collection(key).await?;
         resolver.single_key(key, purpose).await?;
     }
     for pattern in patterns {
@@ -66,6 +69,9 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         }
         resolver.pattern(pattern).await?;
     }
+    if let Command::Delete(delete) = command {
+        delete.hidden = resolver.hidden;
+    }
     Ok(())
 }
 
@@ -75,6 +81,8 @@ enum Purpose {
     Newest,
     History,
     AllKeys,
+    /// A put without a condition.
+    Replace,
     Write,
     Edit,
     Delete,
@@ -84,22 +92,36 @@ struct Resolver<'a> {
     client: &'a GridClient,
     /// The captures of the collection that was named last.
     last: Option<(CollectionName, CapturedNames)>,
+    /// Whether that collection does not exist.
+    is_missing: bool,
+    /// The entries that a delete would uncover.
+    hidden: Vec<KeyArgument>,
 }
 
 impl Resolver<'_> {
+    /// Takes an argument that begins with no collection for the own name of a captured key. As in zenoh, an ordinary
+    /// capture takes precedence over a series.
+    async fn find_collection(&mut self, argument: &mut KeyArgument) -> Result<(), Failure> {
+        self.captures(&argument.collection).await?;
+        if self.is_missing {
+            let name = format!("{}/{}", argument.collection, argument.path);
+            let all = self.client.all_captures().await?.into_iter();
+            let capturing = all.filter_map(|(collection, specs)| {
+                Some((collection, CapturedNames::new(&specs).matching(&name)?))
+            });
+            if let Some((collection, _)) = capturing.min_by_key(|(_, names)| names.is_series()) {
+                argument.key = name.parse().unwrap_or_else(|_| argument.key.clone());
+                (argument.collection, argument.path) = (collection, name);
+            }
+        }
+        Ok(())
+    }
+
     async fn single_key(&mut self, key: &mut KeyArgument, purpose: Purpose) -> Result<(), Failure> {
         if self.topic_key(key, purpose).await? {
             return Ok(());
         }
-        self.key(key).await?;
-        if key.key.entry.is_none()
-            && self.last.as_ref().is_some_and(|(_, names)| names.retention(&key.key).is_some())
-        {
-            return Err(Failure::Usage(format!(
-                "{key} is a series: read it with `odgm history`, and add samples with zenoh puts"
-            )));
-        }
-        Ok(())
+        self.key(key, purpose).await.map(drop)
     }
 
     /// Returns the captures of a collection. They are narrowed if the path is a ROS topic, and no key with a value.
@@ -125,7 +147,7 @@ impl Resolver<'_> {
                     "{collection}/{path} is a ROS topic; replace its message with `odgm put`"
                 )));
             }
-            Purpose::Write => topic.writable().map_err(ClientError::Refused)?,
+            Purpose::Write | Purpose::Replace => topic.writable().map_err(ClientError::Refused)?,
             Purpose::History => messages::readable(collection, names, &topic)?,
             _ => topic.newest().map_err(ClientError::Refused)?,
         };
@@ -158,8 +180,13 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// A stored key that has a value keeps its spelling.
-    async fn key(&mut self, argument: &mut KeyArgument) -> Result<(), Failure> {
+    /// An entry that an earlier client stored under the name stands in for the captured key until that has a value. Returns
+    /// such an entry if it is hidden.
+    async fn key(
+        &mut self,
+        argument: &mut KeyArgument,
+        purpose: Purpose,
+    ) -> Result<Option<ObjectKey>, Failure> {
         let KeyArgument { collection, key, path, .. } = argument;
         let is_valid = key.to_string() == *path;
         let captured = self
@@ -168,11 +195,22 @@ impl Resolver<'_> {
             .and_then(|names| names.stored()?.parse::<ObjectKey>().ok());
         match captured {
             Some(captured) if !is_valid => *key = captured,
-            Some(captured) if captured != *key && self.has_value(collection, key).await? == Some(false) => {
-                let looks_stored = path.contains('%') || ClaimEntry::of(key).is_some();
-                if !looks_stored || self.has_value(collection, &captured).await? == Some(true) {
+            Some(captured) if captured == *key => {}
+            // An id, or a key with an escape, keeps its spelling if it has a value.
+            Some(captured) if key.entry.is_none() || is_stored_form(key) => {
+                if self.has_value(collection, key).await? == Some(false)
+                    && (!is_stored_form(key) || self.has_value(collection, &captured).await? == Some(true))
+                {
                     *key = captured;
                 }
+            }
+            Some(captured)
+                if purpose == Purpose::Replace || self.has_value(collection, key).await? != Some(true) =>
+            {
+                *key = captured
+            }
+            Some(captured) if self.has_value(collection, &captured).await? == Some(true) => {
+                return Ok(Some(std::mem::replace(key, captured)));
             }
             None if !is_valid => {
                 return Err(Failure::Usage(format!(
@@ -181,14 +219,14 @@ impl Resolver<'_> {
             }
             _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Refuses to delete an object with its entries if the argument is also the name of a single captured key.
     async fn check_object(&mut self, argument: &PatternArgument) -> Result<(), Failure> {
         let Some(object) = argument.key().filter(|object| object.key.entry.is_none()) else { return Ok(()) };
         let mut captured = object.clone();
-        self.key(&mut captured).await?;
+        self.key(&mut captured, Purpose::Delete).await?;
         if captured != object && self.has_value(&captured.collection, &captured.key).await? == Some(true) {
             return Err(Failure::Usage(format!(
                 "{object} is ambiguous: delete '{captured}' for that captured key alone, or '{object}/**' for the longer keys too"
@@ -209,7 +247,8 @@ impl Resolver<'_> {
         // A single part keeps naming objects with all their entries.
         let Some(path) = argument.pattern.clone().filter(|path| path.contains('/')) else { return Ok(()) };
         if let Some(mut key) = argument.key() {
-            self.key(&mut key).await?;
+            let hidden = self.key(&mut key, Purpose::AllKeys).await?;
+            self.hidden.extend(hidden.map(|hidden| KeyArgument { key: hidden, ..key.clone() }));
             argument.pattern = Some(key.key.to_string());
             return Ok(());
         }
@@ -224,7 +263,9 @@ impl Resolver<'_> {
 
     async fn captures(&mut self, collection: &CollectionName) -> Result<&CapturedNames, Failure> {
         if self.last.as_ref().is_none_or(|(last, _)| last != collection) {
-            let specs = match self.client.captures(collection).await {
+            let specs = self.client.captures(collection).await;
+            self.is_missing = specs.as_ref().is_err_and(|error| error.code() == Some(Code::NoCollection));
+            let specs = match specs {
                 // The command itself reports the refusal.
                 Err(error) if error.code().is_some() => Vec::new(),
                 specs => specs?,

@@ -5,6 +5,16 @@
 
 namespace odgm::detail {
 
+/// Returns whether an entry has an escape, or is one that odgm names.
+inline bool is_stored_entry(const std::string& entry) {
+    const auto is_hex = [&](const std::string& head, std::size_t digits) {
+        return entry.size() == head.size() + digits && entry.rfind(head, 0) == 0 &&
+               entry.find_first_not_of("0123456789abcdef", head.size()) == std::string::npos;
+    };
+    return contains(entry, '%') || is_hex("", 16) || is_hex("odgm.chunk.", 64) || entry == "claim" ||
+           entry == "claim.attempts" || entry == "claim.delay" || entry == "claim.failed";
+}
+
 /// A capture, as `@meta` describes it.
 class Capture {
 public:

@@ -11,22 +11,21 @@ namespace odgm {
 
 /// A collection of a `Grid`. A key is `object` or `object/entry`. A write is durable once it returns, and runs at most
 /// once. Any thread may use a collection, but no zenoh callback, because its calls wait for zenoh.
-/// `get` and the writes also accept the own name of a captured key, such as `fleet/amr-7/battery`.
+/// `get`, `watch` and the writes also accept the own name of a captured key, such as `fleet/amr-7/battery`.
 class Collection {
 public:
     /// Returns nothing if the key has no value.
     std::optional<Item> get(const std::string& key) const {
-        const auto depth = depth_of(key);
-        if (depth <= 1) {
-            if (auto item = get_stored(key); item || depth == 0) return item;
-        }
-        const auto stored = find_stored_key(key);
-        return !stored && depth == 1 ? std::nullopt : get_stored(stored.value_or(key));
+        const auto stored = resolve(key);
+        auto item = get_stored(stored);
+        return item ? item : get_earlier(key, stored);
     }
 
-    /// Returns the key under which a captured zenoh key is stored, for `list` and `watch`.
+    /// Returns the key under which a captured zenoh key is stored, for patterns and ranges.
     std::string stored_key(const std::string& name) const {
-        if (auto stored = find_stored_key(name)) return *stored;
+        for (const auto& whole : {name, client_.collection() + "/" + name}) {
+            if (auto stored = client_.layout(max_capture_age).stored_key(whole)) return *stored;
+        }
         detail::invalid_key("key", name, "be captured by the collection " + client_.collection());
     }
 
@@ -102,7 +101,8 @@ public:
 
     /// By default, watches the changes after this call.
     Watch watch(const std::string& pattern = "**", const WatchOptions& options = {}) const {
-        return {client_, pattern, options};
+        const auto stored = resolve(pattern);
+        return {client_, stored != pattern && client_.layout().is_series ? stored + "/*" : stored, options};
     }
 
     /// Waits for a lock, also through outages. It is not reentrant. Throws `EXISTS` if the object holds data.
@@ -135,9 +135,16 @@ private:
     detail::Message write(const std::string& key, detail::Parameters parameters, std::optional<Value> value,
                           const WriteOptions& options) const {
         auto request = detail::write_request(std::move(parameters), std::move(value), options);
-        const auto stored = written_key(key);
+        const auto op = request.parameters.at("op");
+        const bool replaces = op == "put" && !(options.if_revision || options.if_created || options.if_claim ||
+                                               options.if_absent || options.if_present);
+        auto stored = resolve(key);
         detail::check_key(stored);
-        return client_.command(stored, std::move(request));
+        const bool has_earlier = !replaces && get_earlier(key, stored);
+        if (has_earlier && !get_stored(stored)) stored = key;
+        auto reply = client_.command(stored, std::move(request));
+        if (has_earlier && stored != key && op == "delete") client_.command(key, {detail::Parameters{{"op", op}}});
+        return reply;
     }
 
     static std::ptrdiff_t depth_of(const std::string& key) { return std::count(key.begin(), key.end(), '/'); }
@@ -147,28 +154,25 @@ private:
         return client_.get(key);
     }
 
-    /// A first chunk that equals the name of the collection may be omitted.
-    std::optional<std::string> find_stored_key(const std::string& name) const {
-        const auto layout = client_.layout(max_capture_age);
-        for (const auto& whole : {name, client_.collection() + "/" + name}) {
-            for (const auto& capture : layout.captures) {
-                if (auto stored = capture.stored_key(whole)) return stored;
-            }
-        }
-        return std::nullopt;
+    /// Returns the stored key of an own name, and any other key as it is. docs/build/capture.md has the rule.
+    std::string resolve(const std::string& name) const {
+        const auto depth = depth_of(name);
+        if (depth == 0 || detail::contains(name, '*') || (depth == 1 && name.find('%') < name.find('/'))) return name;
+        auto layout = client_.layout();
+        // During an outage, the request itself reports the failure.
+        detail::best_effort([&] { layout = client_.with_timeout(client_.attempt_timeout()).layout(max_capture_age); });
+        if (auto stored = layout.stored_key(name)) return *stored;
+        if (depth == 1 && detail::is_stored_entry(name.substr(name.find('/') + 1))) return name;
+        return layout.stored_key(client_.collection() + "/" + name).value_or(name);
     }
 
-    /// Returns the stored key of an own name that `get` would read, and any other key as it is.
-    std::string written_key(const std::string& key) const {
-        const auto depth = depth_of(key);
-        if (depth == 0 || (depth == 1 && client_.layout().captures.empty())) return key;
-        if (auto stored = find_stored_key(key).value_or(key); stored == key || depth > 1) return stored;
+    /// Versions before 0.5 stored a name of two parts as an entry, which stands in until the captured key has a value.
+    std::optional<Item> get_earlier(const std::string& name, const std::string& stored) const {
         try {
-            const auto item = get(key);
-            return item ? item->key : key;
+            return name != stored && depth_of(name) == 1 ? get_stored(name) : std::nullopt;
         } catch (const Refused& error) {
-            if (error.code() != "FORBIDDEN") throw;
-            return key;
+            if (error.code() != "FORBIDDEN" && error.code() != "INVALID_KEY") throw;
+            return std::nullopt;
         }
     }
 

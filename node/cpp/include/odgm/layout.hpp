@@ -24,6 +24,7 @@ struct Layout {
     Duration rid_window;
     std::uint32_t formats;
     std::vector<Capture> captures;
+    bool is_series = false;
     Instant fetched = now();
 
     explicit Layout(const Json& meta)
@@ -32,7 +33,17 @@ struct Layout {
           rid_window(field<std::uint32_t>(meta, "rid_window_ms", 60'000)),
           formats(field<std::uint32_t>(meta, "formats")) {
         if (partitions == 0 || partitions > 65536) bad_reply("invalid number of partitions");
-        for (const auto& capture : field<Json>(meta, "capture")) captures.emplace_back(capture);
+        for (const auto& capture : field<Json>(meta, "capture")) {
+            captures.emplace_back(capture);
+            is_series = capture.contains("series");
+        }
+    }
+
+    std::optional<std::string> stored_key(const std::string& name) const {
+        for (const auto& capture : captures) {
+            if (auto stored = capture.stored_key(name)) return stored;
+        }
+        return std::nullopt;
     }
 
     bool operator!=(const Layout& other) const {

@@ -35,6 +35,7 @@ paths:
       parameters: &put
         - &ttl {name: ttl, in: query, description: The time to live, schema: *duration}
         - &ifCreated {name: if_created, in: query, description: "The required `created_revision`, such as the token of a lock", schema: &number {type: integer, format: int64, minimum: 0}}
+        - &ifClaim {name: if_claim, in: query, description: The token of a claim that the object must still have, schema: *number}
         - &rid {name: Idempotency-Key, in: header, description: The request id of 1 to 64 bytes. A retry with the same one runs only once, schema: *string}
         - &attachment {name: Odgm-Attachment, in: header, description: "The writer's attachment, in base64", schema: *string}
         - *ifMatch
@@ -57,6 +58,7 @@ paths:
         - {name: by, in: query, description: The amount of an increment, schema: {type: integer, format: int64}}
         - &wait {name: wait, in: query, description: "How long to wait for a lock or for work: `0`, or a duration up to `1h`", schema: *string}
         - *ifCreated
+        - *ifClaim
         - *rid
         - *attachment
         - *ifMatch
@@ -67,7 +69,7 @@ paths:
     delete:
       operationId: deleteObject
       summary: Delete an object with its entries
-      parameters: &delete [*ifCreated, *rid, *ifMatch, *ifNoneMatch, *timeout]
+      parameters: &delete [*ifCreated, *ifClaim, *rid, *ifMatch, *ifNoneMatch, *timeout]
       responses: *written
   /odgm/{collection}/*/{object}/{entry}:
     parameters:
@@ -100,14 +102,14 @@ paths:
   /odgm/{collection}/{partition}.json:
     get:
       operationId: list
-      summary: List keys, one partition after another
+      summary: List keys
       description: &lines Without `.json`, the response has one item in each line, as `application/jsonl`.
       parameters:
         - *collection
-        - &partitions {name: partition, in: path, required: true, example: "*", description: "A number, or `*` for all", schema: {type: string, pattern: '^(\*|[0-9]{1,4})$'}}
+        - {name: partition, in: path, required: true, example: "*", description: "A number, `all` for one list in the order of the ids, or `*` for one partition after another", schema: {type: string, pattern: '^(\*|all|[0-9]{1,4})$'}}
         - {name: key, in: query, required: true, example: "**", description: "A pattern with a wildcard: `*`, `**`, `robot$*`, `alice/*`", schema: {type: string, pattern: '\*'}}
         - {name: where, in: query, example: /battery < 90, description: "Conditions as text, or as a JSON list of `[pointer, operator, value]`", schema: *string}
-        - &limit {name: limit, in: query, description: The maximum number of results of each partition, schema: {type: integer, format: int64, minimum: 1}}
+        - &limit {name: limit, in: query, description: "The maximum number of results of each partition, or of `all`", schema: {type: integer, format: int64, minimum: 1}}
         - &end {name: end, in: query, example: 1, description: Each partition finishes with an END, schema: *flag}
         - &keys {name: keys, in: query, description: Omit the values, schema: *flag}
         - &preview {name: preview, in: query, description: "Only so many bytes of each value, and its `size`", schema: {type: integer, minimum: 0, maximum: 4096}}
@@ -117,6 +119,7 @@ paths:
         - {name: cursor, in: query, description: "`next` of an END. Needs a partition number", schema: *string}
         - {name: start, in: query, description: The first id or entry, schema: *string}
         - {name: stop, in: query, description: The id or entry before which the list ends, schema: *string}
+        - {name: reverse, in: query, description: List in descending order, schema: *flag}
         - {name: index, in: query, description: "The index for `eq`, `ge` and `lt`", schema: *string}
         - {name: eq, in: query, description: The indexed value, schema: *string}
         - {name: ge, in: query, description: The least indexed value, schema: *string}
@@ -145,7 +148,7 @@ paths:
       description: *lines
       parameters:
         - *collection
-        - *partitions
+        - &partitions {name: partition, in: path, required: true, example: "*", description: "A number, or `*` for all", schema: {type: string, pattern: '^(\*|[0-9]{1,4})$'}}
         - &changed {name: key, in: query, required: true, example: "**", description: A key or a pattern, schema: *string}
         - &from {name: from, in: query, description: "The first revision, or `now`", schema: {type: string, pattern: "^(now|[0-9]+)$"}}
         - {name: last, in: query, description: "Only the newest changes of each partition. Needs `preview`", schema: {type: integer, minimum: 1, maximum: 1000}}
@@ -216,7 +219,7 @@ paths:
                       branch: {type: string, enum: [then, else]}
                       revision: *number
                       results: {type: array, items: {type: object, properties: {object: *string, revision: *number, created_revision: *number, version: *number, value: *string}}}
-                  - {title: Claimed, type: object, required: [object, revision], properties: {object: *string, revision: *number, attempt: *number}}
+                  - {title: Claimed, type: object, required: [object, revision], properties: {object: *string, revision: *number, token: *number, attempt: *number}}
                   - {title: Peeked, type: object, required: [partition], properties: {partition: *number}}
         4XX: *refused
         5XX: *refused
@@ -396,7 +399,7 @@ components:
         earliest: {type: string, description: "The earliest possible `at`, in RFC 3339"}
         revision: *number
     Line:
-      anyOf: [{$ref: "#/components/schemas/Key"}, {$ref: "#/components/schemas/End"}, {$ref: "#/components/schemas/Refusal"}]
+      anyOf: [{$ref: "#/components/schemas/Key"}, {$ref: "#/components/schemas/End"}, {$ref: "#/components/schemas/Total"}, {$ref: "#/components/schemas/Refusal"}]
     Key:
       type: object
       required: [collection, partition, object, revision, created_revision, version, incarnation]
@@ -451,6 +454,12 @@ components:
         min: *total
         max: *total
         undecodable: {type: integer, description: The ROS messages that a filter or an aggregate could not read}
+    Total:
+      type: object
+      description: The END of `all`
+      required: [code, collection, count]
+      additionalProperties: false
+      properties: {code: {type: string, const: END}, collection: *string, count: *number, sum: *total, min: *total, max: *total, undecodable: *number}
     Transaction:
       type: object
       description: If all checks hold, the steps in `then` run, otherwise those in `else`
@@ -461,7 +470,7 @@ components:
           items:
             type: object
             required: [object]
-            properties: {object: *string, entry: *string, revision: *number, created_revision: *number, absent: {type: boolean}, value: &given {$ref: "#/components/schemas/Payload"}}
+            properties: {object: *string, entry: *string, revision: *number, created_revision: *number, claim: *number, absent: {type: boolean}, value: &given {$ref: "#/components/schemas/Payload"}}
         then: &steps {type: array, items: {$ref: "#/components/schemas/Step"}}
         else: *steps
     Step:

@@ -232,13 +232,8 @@ impl Objects {
             if is_own_name && parameters.contains_key("end") {
                 // Only a list with wildcards includes an object without a value.
                 self.pattern.push_str("$*");
-                return Ok(());
             }
-            return if is_own_name {
-                Err(wrong("this key is a series: add _time, such as _time=[now(-1h)..]"))
-            } else {
-                Ok(())
-            };
+            return Ok(());
         };
         let Some(object) = self.object().filter(|_| self.captured.is_series()) else {
             return Err(HttpError::new(Code::Unsupported, "over HTTP, _time reads one key of a series"));

@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use odgm_shard_client::{Consistency, Find, Lister, Reserved, Selected};
+use odgm_shard_client::{Consistency, Find, Lister, Selected};
 use odgm_shard_protocol::model::Filter;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration, shown};
@@ -54,8 +54,6 @@ struct Whole {
     limit: usize,
     count: usize,
     place: Place,
-    /// The memory for the keys that the merge holds.
-    held: Reserved,
 }
 
 pub(super) async fn stream(
@@ -135,7 +133,6 @@ impl Whole {
             limit,
             count: 0,
             place: Place { has_begun: false, is_last: false },
-            held: Reserved::default(),
         };
         match rest.keys().next() {
             Some(name) => Err(invalid(&format!(
@@ -183,10 +180,9 @@ impl Whole {
         }
         let text = join(&self.objects, &lines, self.place);
         drop(lines);
-        self.held = Reserved::default();
-        let reserve = |bytes| site.memory.lists.try_reserve(bytes).ok_or_else(|| busy("response_bytes"));
-        let reserved = reserve(text.len())?;
-        self.held = reserve(if self.place.is_last { 0 } else { self.lister.held_bytes() })?;
+        // The merge holds its keys until the caller has read this text.
+        let reserved = site.memory.lists.try_reserve(text.len() + self.lister.held_bytes());
+        let reserved = reserved.ok_or_else(|| busy("response_bytes"))?;
         self.place.has_begun |= !text.is_empty();
         Ok(reserved.attach(text.into()))
     }

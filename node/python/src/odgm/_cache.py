@@ -6,6 +6,7 @@ import weakref
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import TypeVar
 
+from . import _encode
 from ._channel import check_not_forked
 from ._client import Client
 from ._compat import Self
@@ -60,10 +61,12 @@ class CacheView(Mapping[str, Item]):
             return self._copy.items.copy()
 
     def __getitem__(self, key: str) -> Item:
-        return self._copy.items[key]
+        with self._copy.mutex:
+            return self._copy.items[key]
 
     def __len__(self) -> int:
-        return len(self._copy.items)
+        with self._copy.mutex:
+            return len(self._copy.items)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.snapshot())
@@ -101,7 +104,11 @@ _View = TypeVar("_View", bound=CacheView)
 
 async def open_cache(view: type[_View], client: Client, collection: str, pattern: str) -> _View:
     started = time.monotonic()
-    follower = Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL)
+    pattern = _encode.pattern(await client.resolve_pattern(collection, pattern))
+    await client.fetch_partitions(collection)
+    follower = Follower(
+        client, collection, pattern, lists=True, interval=_CHECK_INTERVAL, idle_interval=_IDLE_INTERVAL, whole_commits=True
+    )
     copy = Copy(follower)
     async with copy.follower.opening():
         copy.follower.start()
@@ -138,11 +145,15 @@ class Copy:
         if event is None:
             synced = self.follower.synced
             return self._report(synced, self.failure if synced is None else None)
+        events = [event]
+        while self.follower.has_ready and (event := await self.follower.step()) is not None:
+            events.append(event)
         with self.mutex:
-            if event.deleted:
-                self.items.pop(event.key, None)
-            else:
-                self.items[event.key] = event
+            for event in events:
+                if event.deleted:
+                    self.items.pop(event.key, None)
+                else:
+                    self.items[event.key] = event
         return None
 
     def _report(

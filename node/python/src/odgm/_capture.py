@@ -1,13 +1,15 @@
 """Maps captured zenoh keys to the keys under which a collection stores them, and back."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, unquote
 
 import zenoh
 
 _MAX_ID_BYTES = 255
+_OWN_ENTRY = re.compile(r"claim(\.attempts|\.delay|\.failed)?|[0-9a-f]{16}|odgm\.chunk\.[0-9a-f]{64}")
+"""The entries that odgm names."""
 
 
 def _escape(text: str) -> str:
@@ -53,3 +55,14 @@ class Capture:
 
     def _object(self, path: list[str]) -> str:
         return self._id_prefix + _escape("/".join(path[: self._chunks]))
+
+
+def resolve(collection: str, captures: Sequence[Capture], name: str) -> str | None:
+    """Returns the key that a name means if it is the own name of a captured key. `docs/build/capture.md` has the rule."""
+    first, _, rest = name.partition("/")
+    is_key = "/" not in rest
+    if not rest or (is_key and "%" in first):
+        return None
+    is_stored_form = is_key and ("%" in rest or _OWN_ENTRY.fullmatch(rest))
+    names = [name] if is_stored_form else [name, f"{collection}/{name}"]
+    return next(filter(None, (capture.stored_key(whole) for whole in names for capture in captures)), None)

@@ -14,7 +14,7 @@ import zenoh
 from . import _encode
 from ._attempt import Attempt, Request
 from ._batcher import Batcher
-from ._capture import Capture
+from ._capture import Capture, resolve
 from ._channel import Channel
 from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
@@ -111,6 +111,25 @@ class Client:
     async def captures(self, collection: str, max_age: float = 5.0) -> list[Capture]:
         await self.partitions(collection, max_age)
         return self._captures[collection]
+
+    async def resolve(self, collection: str, name: str) -> str:
+        """Returns the stored key of an own name, and any other key as it is.
+
+        Waits for the metadata only if it is unknown, or the name would be refused.
+        """
+        if not isinstance(name, str) or "/" not in name or "*" in name:
+            return name
+        captures = await self.captures(collection, math.inf)
+        self._update_routes(collection, True)
+        stored = resolve(collection, captures, name) if captures else None
+        if stored is None and name.count("/") > 1:
+            stored = resolve(collection, await self.captures(collection, 0), name)
+        return stored or name
+
+    async def resolve_pattern(self, collection: str, pattern: str) -> str:
+        """Like `resolve`, for a watch or a history. The changes of a series are those of its samples."""
+        stored = await self.resolve(collection, pattern)
+        return f"{stored}/*" if stored != pattern and self._captures[collection][0].is_series else stored
 
     async def fetch_partitions(self, collection: str) -> int:
         return self._remember(

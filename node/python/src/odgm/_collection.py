@@ -3,7 +3,6 @@
 import builtins
 import contextlib
 import itertools
-import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
@@ -64,6 +63,11 @@ def _check_options(options: WriteOptions) -> None:
             raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")
 
 
+def _is_earlier_key(name: str, stored: str) -> bool:
+    """Versions before 0.5 stored such a name as an entry, which stands in for the captured key until that has a value."""
+    return name != stored and name.count("/") == 1 and "@" not in (name[0], name.partition("/")[2][:1])
+
+
 class Collection:
     """A collection of a `Grid`. A key is `object` or `object/entry`. `odgm.Collection` has the details."""
 
@@ -76,28 +80,28 @@ class Collection:
 
     async def partition(self, key: str) -> int:
         """Returns the partition of a key. The keys of a transaction must share one."""
+        key = await self._client.resolve(self.name, key)
         return self._client.partition_of(
             self.name, _encode.split_key(key)[0], await self._client.partitions(self.name)
         )
 
     async def get(self, key: str, *, local: bool = False, at: Moment | None = None) -> Item | None:
         """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
-        depth = key.count("/") if isinstance(key, str) and "/" in key else 0
-        past = None if at is None else _past.At(at)
-        if depth <= 1 and ((item := await self._get(key, past, local=local)) is not None or depth == 0):
-            return item
-        stored = await self._stored_key(key)
-        return None if stored is None and depth == 1 else await self._get(stored or key, past, local=local)
+        return await self._get_named(key, None if at is None else _past.At(at), local=local)
+
+    async def _get_named(self, name: str, at: _past.At | None, *, local: bool) -> Item | None:
+        stored = await self._client.resolve(self.name, name)
+        if (item := await self._get(stored, at, local=local)) is None and _is_earlier_key(name, stored):
+            with contextlib.suppress(Forbidden):
+                return await self._get(name, at, local=local)
+        return item
 
     async def stored_key(self, name: str) -> str:
-        """Returns the key under which a captured zenoh key is stored, for all other methods."""
-        if (stored := await self._stored_key(name)) is None:
-            raise InvalidKey(f"collection {self.name} does not capture the key {name!r:.80}")
-        return stored
-
-    async def _stored_key(self, name: str) -> str | None:
+        """Returns the key under which a captured zenoh key is stored, for patterns and ranges."""
         captures, names = await self._client.captures(self.name), (name, f"{self.name}/{name}")
-        return next(filter(None, (capture.stored_key(name) for name in names for capture in captures)), None)
+        for stored in filter(None, (capture.stored_key(name) for name in names for capture in captures)):
+            return stored
+        raise InvalidKey(f"collection {self.name} does not capture the key {name!r:.80}")
 
     async def captured_key(self, key: str) -> str | None:
         """Returns the own name of the key of an item or event, or `None` if it is not a captured key."""
@@ -147,18 +151,20 @@ class Collection:
         """Reads many keys with few queries, and returns those that have a value. The reads are independent."""
         if isinstance(keys, str):
             raise TypeError("keys must be an iterable of keys, not a str")
-        if at is not None:
-            past = _past.At(at)
-            items = await _past.read_all(self._get(key, past, local=local) for key in keys)
-            return {item.key: item for item in items if item is not None}
-        request = Request({"cons": "local" if local else None})
-        return await _many.get(
-            self._client,
-            self.name,
-            keys,
-            request,
-            lambda key: self._get(key, None, local=local),
-        )
+        past = None if at is None else _past.At(at)
+        stored = {name: await self._client.resolve(self.name, name) for name in keys}
+        if past is not None:
+            items = await _past.read_all(self._get(key, past, local=local) for key in stored.values())
+            found = {item.key: item for item in items if item is not None}
+        else:
+            request = Request({"cons": "local" if local else None})
+            found = await _many.get(
+                self._client, self.name, stored.values(), request, lambda key: self._get(key, None, local=local)
+            )
+        for name, key in stored.items():
+            if key not in found and _is_earlier_key(name, key) and (item := await self._get_named(name, past, local=local)):
+                found[key] = item
+        return {name: found[key] for name, key in stored.items() if key in found}
 
     async def put_many(
         self,
@@ -169,12 +175,12 @@ class Collection:
     ) -> dict[str, Written]:
         """Sets many values with few queries. The writes are independent: after an error, any of them may be applied."""
         parameters, commands = {"op": "put", "ttl": _encode.ttl(ttl)}, []
-        for key, value in values.items():
-            _encode.split_key(key)
-            commands.append(
-                (key, Request(parameters, *_encode.payload(value, encoding)))
-            )
-        return await _many.write(self._client, self.name, commands)
+        stored = {name: await self._client.resolve(self.name, name) for name in values}
+        for name, value in values.items():
+            _encode.split_key(stored[name])
+            commands.append((stored[name], Request(parameters, *_encode.payload(value, encoding))))
+        written = await _many.write(self._client, self.name, commands)
+        return {name: written[key] for name, key in stored.items()}
 
     async def upload(
         self, name: str, samples: Iterable[tuple[datetime | float, Value]], *, encoding: str | None = None
@@ -245,24 +251,26 @@ class Collection:
     ) -> _decode.Reply:
         if options:
             _check_options(options)
+        client, hidden = self._client, None
         if isinstance(key, str) and "/" in key:
-            key = await self._written_key(key)
-        client = self._client
+            key, hidden = await self._locate(key, replaces=parameters["op"] == "put" and options.keys() <= {"rid"})
         name = _encode.split_key(key)[0]
         request = Request(client.identified({**parameters, **options}, client.timeout), payload, encoding, attachment)
         if (attachment is None or isinstance(attachment, bytes)) and (body := Body(request)).size <= _single.MAX_BYTES:
-            return (await _single.send(client, "@cmd", self.name, name, key, body))[1]
-        return _decode.reply(await client.command(self.name, name, key, request))
+            reply = (await _single.send(client, "@cmd", self.name, name, key, body))[1]
+        else:
+            reply = _decode.reply(await client.command(self.name, name, key, request))
+        if hidden is not None and parameters["op"] == "delete":
+            await client.command(self.name, _encode.split_key(hidden)[0], hidden, Request({"op": "delete"}))
+        return reply
 
-    async def _written_key(self, key: str) -> str:
-        """Returns the stored key of an own name that `get` would read, and any other key as it is."""
-        if not await self._client.captures(self.name, math.inf):
-            return key
-        if (stored := await self._stored_key(key) or key) == key or key.count("/") > 1:
-            return stored
+    async def _locate(self, name: str, *, replaces: bool) -> tuple[str, str | None]:
+        """Returns the key to write, and an earlier key that it hides. Unless it `replaces` the value, `get` reads it."""
+        stored = await self._client.resolve(self.name, name)
         with contextlib.suppress(Forbidden):
-            return item.key if (item := await self.get(key)) else key
-        return key
+            if not replaces and _is_earlier_key(name, stored) and await self._get(name, None, local=False):
+                return (stored, name) if await self._get(stored, None, local=False) else (name, None)
+        return stored, None
 
     async def transaction(
         self,
@@ -327,6 +335,7 @@ class Collection:
 
     async def history(self, key: str, *, previous: bool = False) -> builtins.list[Event]:
         """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values."""
+        key = await self._client.resolve_pattern(self.name, key)
         if not (isinstance(key, str) and "*" in key):
             _encode.split_key(key)
         return await Listing(self._client, self.name, key, {}).history(previous=previous)

@@ -17,6 +17,8 @@ _ATTACHMENT = struct.Struct("<xQQQQx16s")
 _CHANGE = struct.Struct("<QQQQQ?")
 INCARNATION = slice(_ATTACHMENT.size - 16, _ATTACHMENT.size)
 """The place of the incarnation in the attachment of a reply."""
+WITH_COMMIT = "/@commit"
+"""The chunk after the key of an event whose attachment ends with the last revision of its commit."""
 
 Reply: TypeAlias = tuple[int | None, str, bytes, bytes]
 """The NTP64 time, encoding, payload and attachment of a sample, which may have been part of a batch."""
@@ -79,7 +81,18 @@ def item(sample: zenoh.Sample, prefix_chunks: int) -> Item:
 
 
 def event(sample: zenoh.Sample, prefix_chunks: int, source: Source) -> Event:
-    found = item(sample, prefix_chunks)
+    return _event(item(sample, prefix_chunks), sample, source)
+
+
+def live(sample: zenoh.Sample, prefix_chunks: int) -> tuple[Event, int | None]:
+    """Returns a published event, and the last revision of its commit if it tells that."""
+    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
+    parts = reply(sample)
+    end = int.from_bytes(parts[3][-8:], "little") if key.endswith(WITH_COMMIT) else None
+    return _event(item_in(parts, key.removesuffix(WITH_COMMIT), int(partition)), sample, "live"), end
+
+
+def _event(found: Item, sample: zenoh.Sample, source: Source) -> Event:
     fields = {name: getattr(found, name) for name in Item.__slots__}
     return Event(**fields, deleted=sample.kind == zenoh.SampleKind.DELETE, source=source)
 

@@ -12,6 +12,7 @@ from . import _decode, _encode
 from ._attempt import Attempt, Request, next_poll
 from ._background import off_loop
 from ._client import Client
+from ._commits import Commits
 from ._errors import (
     Closed,
     Compacted,
@@ -31,6 +32,8 @@ _MAX_REQUESTS = 8
 _TOKEN_POLL = 0.5
 """Interval at which the subscription is inspected for interruptions. This sends nothing."""
 _RETRY_PAUSE = 0.2
+_COMMIT_FORMATS = 8
+"""The cluster format from which events can tell the ends of their commits."""
 _BURST = 256
 """Number of events after which other tasks may run."""
 
@@ -51,6 +54,7 @@ class Follower:
         interval: float,
         idle_interval: float,
         previous: bool = False,
+        whole_commits: bool = False,
     ) -> None:
         """With `lists`, it starts with a list, and lists again if changes are lost. Call `opening` next.
 
@@ -68,6 +72,9 @@ class Follower:
         self._survey_due = math.inf
         self.partitions = 0
         self._events_key = f"{client.root}/@ev/{collection}/*/{self._pattern}"
+        self._whole_commits = whole_commits
+        if whole_commits and client.formats >= _COMMIT_FORMATS:
+            self._events_key += _decode.WITH_COMMIT
         self._ready: Ready = deque()
         self._tracks: dict[int, Track] = {}
         self._requests: dict[int, tuple[float, Attempt]] = {}
@@ -119,7 +126,7 @@ class Follower:
         )
         capacity = MAX_EVENT_BYTES // len(partitions)
         self._tracks = {
-            number: Track(number, self._ready, capacity, place)
+            number: Track(number, self._ready, capacity, place, Commits() if self._whole_commits else None)
             for number, place in self.places.items()
         }
         if self._lists:
@@ -141,6 +148,11 @@ class Follower:
         """All changes that were acknowledged before this time have been returned."""
         times = [synced for synced in self._synced.values() if synced is not None]
         return min(times) if len(times) == len(self._synced) else None
+
+    @property
+    def has_ready(self) -> bool:
+        """Whether `step` has another event without a wait."""
+        return bool(self._ready)
 
     @property
     def closed(self) -> bool:
@@ -217,7 +229,7 @@ class Follower:
         while self._arrived:
             if len(self._arrived) % _BURST == 0:
                 await yield_to_loop()
-            event = _decode.event(self._arrived.popleft(), self._client.root_chunks + 2, "live")
+            event, end = _decode.live(self._arrived.popleft(), self._client.root_chunks + 2)
             if self._lost is None and (track := self._tracks.get(event.partition)):
                 if track.went_back(event):
                     self._recover(
@@ -227,7 +239,7 @@ class Follower:
                         ),
                     )
                 else:
-                    track.receive(event, time.monotonic())
+                    track.receive(event, time.monotonic(), end)
         for partition in list(self._requests):
             if (
                 self._lost is None
@@ -375,8 +387,12 @@ class Follower:
         known = [pair for track in self._tracks.values() for pair in track.known_keys()]
         with contextlib.suppress(NoCollection):
             await self._client.refresh(self._collection)
+        held = [event for track in self._tracks.values() if track.commits for event in track.commits.release_all()]
         self.partitions = partitions
         self.start()
         for key, version in known:
             owner = self._client.partition_of(self._collection, key.partition("/")[0], partitions)
             self._tracks[owner].inherit(key, version)
+        for event in held:
+            if commits := self._tracks[self._client.partition_of(self._collection, event.object, partitions)].commits:
+                commits.held.append((0, event))

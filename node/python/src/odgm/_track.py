@@ -11,6 +11,7 @@ from datetime import datetime
 from enum import Enum, auto
 from typing import Any, NamedTuple, TypeAlias
 
+from ._commits import Commits
 from ._listing import PAGE
 from ._subscription import EVENT_OVERHEAD_BYTES
 from ._values import Event, key_order
@@ -63,8 +64,10 @@ class Track:
     """Appends the changes of a partition to `ready`, each once and in order."""
 
     def __init__(
-        self, partition: int, ready: Ready, capacity: int, place: Place | None = None
+        self, partition: int, ready: Ready, capacity: int, place: Place | None = None, commits: Commits | None = None
     ) -> None:
+        """With `commits`, only whole commits become ready."""
+        self.commits, self._opened = commits, float("-inf")
         self.partition, self._ready = partition, ready
         self.phase = Phase.UNPLACED if place is None else Phase.FOLLOWING
         self._next, self._incarnation = place or (0, "")
@@ -120,8 +123,13 @@ class Track:
     def next_request(self) -> float:
         if self.is_idle:
             return math.inf
-        has_gap = self._pending and self.failing_since is None and self.phase is Phase.FOLLOWING
-        return min(self.due, self._asked + _GAP_PAUSE) if has_gap else self.due
+        if self.failing_since is not None or self.phase is not Phase.FOLLOWING:
+            return self.due
+        if self._pending:
+            return min(self.due, self._asked + _GAP_PAUSE)
+        # The rest of a commit may be lost, or concern other keys.
+        is_open = self.commits is not None and self.commits.held
+        return min(self.due, max(self._asked, self._opened) + _GAP_PAUSE) if is_open else self.due
 
     def went_back(self, event: Event) -> bool:
         """Returns whether a live event reuses a revision. A republished event keeps its commit time."""
@@ -137,8 +145,12 @@ class Track:
             event.time is not None and last.time is not None and event.time > last.time
         )
 
-    def receive(self, event: Event, now: float) -> None:
-        """Takes a live event."""
+    def receive(self, event: Event, now: float, end: int | None = None) -> None:
+        """Takes a live event, and the last revision of its commit."""
+        if (commits := self.commits) is not None:
+            self._opened = self._opened if commits.held else now
+            if end is not None and event.incarnation == self._incarnation:
+                commits.note_end(end)
         self._unchanged = 0
         self._pending.append((now, event))
         self._pending_bytes += _weight(event)
@@ -167,6 +179,7 @@ class Track:
             for event in events:
                 self._accept(event)
             self._next = max(self._next, int(end["next"]))
+            self._release(end["revision"])
             if int(end["next"]) <= end["revision"]:
                 self.due = self._asked
                 return None
@@ -196,7 +209,11 @@ class Track:
         loaded = self._listed_at if is_behind and self.phase is Phase.LISTED else None
         if is_behind:
             self.phase, self.failing_since = Phase.FOLLOWING, None
+            if loaded is not None and self.commits is not None:
+                # Without the history, the pages cannot be brought to one revision first.
+                self._ready.extend(self.commits.release_all())
             self._drain()
+            self._release(refusal.get("revision"))
             if self._next > self._asked_from:
                 is_complete = refusal.get("revision", self._next) < self._next
                 self._mark(self._asked if is_complete else loaded or self._synced)
@@ -216,6 +233,8 @@ class Track:
         )
         self._page_ends, self._page_revisions, self._last_live = [], [], None
         self._unchanged = 0
+        if self.commits is not None:
+            self.commits.restart()
         self._known = self._known or {}
         self._unconfirmed = set(self._known)
         self._pending, self._pending_bytes = deque(), 0
@@ -248,6 +267,8 @@ class Track:
         elif self._incarnation != end["incarnation"]:
             return self.start_list()
         self._cursor, self.due = end.get("next"), self._asked
+        if self.commits is not None:
+            self.commits.floor = end["revision"]
         for event in events:
             if event.has_value:
                 self._emit(event)
@@ -267,6 +288,14 @@ class Track:
             if event.incarnation != self._incarnation or event.revision > self._next:
                 return
             self._accept(self._take_pending())
+            self._release(None)
+
+    def _release(self, end: int | None) -> None:
+        """Makes the complete commits ready. `end` is the revision of a view, which is that of a commit."""
+        if self.commits is not None:
+            if end is not None:
+                self.commits.note_end(end)
+            self._ready.extend(self.commits.release(self._next))
 
     def _accept(self, event: Event) -> None:
         """Returns a change that follows no gap, unless it was already returned or listed."""
@@ -295,7 +324,10 @@ class Track:
                 if event.source == "listed" and self._known.get(event.key) == version:
                     return
                 self._known[event.key] = version
-        self._ready.append(event)
+        if self.commits is None:
+            self._ready.append(event)
+        else:
+            self.commits.held.append((0 if event.source == "listed" else event.revision, event))
 
     def _mark(self, synced: float | None) -> None:
         place = (

@@ -3,8 +3,8 @@
 import base64
 import json
 from collections.abc import Iterable
-from dataclasses import KW_ONLY, dataclass
-from typing import Any, TypeAlias
+from dataclasses import KW_ONLY, dataclass, replace
+from typing import Any, TypeAlias, TypeVar
 
 from . import _encode
 from ._attempt import Request
@@ -76,6 +76,7 @@ class Merge:
 
 
 Step: TypeAlias = Put | Delete | Increment | Touch | Merge
+_Part = TypeVar("_Part", Check, Step)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +114,11 @@ async def run(
     timeout: float | None = None,
     **parameters: str | None,
 ) -> TransactionResult:
-    checks, then, otherwise = list(checks), list(then), list(otherwise)
+    async def resolved(part: _Part) -> _Part:
+        return replace(part, key=await client.resolve(collection, part.key)) if hasattr(part, "key") else part
+
+    checks = [await resolved(check) for check in checks]
+    then, otherwise = [await resolved(step) for step in then], [await resolved(step) for step in otherwise]
     body = {
         "if": [*map(_check, checks)],
         "then": [*map(_step, then)],

@@ -106,7 +106,7 @@ async def open_watch(
     follower = Follower(
         client,
         collection,
-        pattern,
+        await client.resolve_pattern(collection, pattern),
         lists=lists,
         interval=_CHECK_INTERVAL,
         idle_interval=_IDLE_INTERVAL,

@@ -413,13 +413,18 @@ impl Operation {
 
     /// Replaces the time to live of each put.
     pub fn replace_ttls(&mut self, mut replace: impl FnMut(&ObjectKey, Option<u64>) -> Option<u64>) {
+        self.edit_puts(|key, _, ttl_ms| *ttl_ms = replace(key, *ttl_ms));
+    }
+
+    /// Passes the key, the value and the time to live of each put to `edit`.
+    pub fn edit_puts(&mut self, mut edit: impl FnMut(&mut ObjectKey, &Value, &mut Option<u64>)) {
         let of_step = |step: &mut Step| {
-            if let Step::Put { key, ttl_ms, .. } = step {
-                *ttl_ms = replace(key, *ttl_ms);
+            if let Step::Put { key, value, ttl_ms } = step {
+                edit(key, value, ttl_ms);
             }
         };
         match self {
-            Operation::Put { key, ttl_ms, .. } => *ttl_ms = replace(key, *ttl_ms),
+            Operation::Put { key, value, ttl_ms, .. } => edit(key, value, ttl_ms),
             Operation::Txn { then, otherwise, .. } => then.iter_mut().chain(otherwise).for_each(of_step),
             Operation::Capture(steps)
             | Operation::CaptureWildcard(steps)

@@ -44,6 +44,10 @@ impl Mark {
     /// No time to live that a client can send, and no deadline that results from one, has this bit.
     const BIT: u64 = 1 << 63;
 
+    /// The mark of a sample that the serving replica has named. Its age counts from its commit, and a retry of its command
+    /// may have another name.
+    pub const NAMED_ON_ARRIVAL: Mark = Mark::Kept { ahead_ms: 1 << 62 };
+
     /// Returns the mark that the time to live or the deadline of a key stands for, if any.
     pub fn decode(key: &ObjectKey, ms: u64) -> Option<Mark> {
         let ahead_ms = ms.checked_sub(Mark::BIT)?;

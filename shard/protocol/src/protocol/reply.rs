@@ -13,7 +13,7 @@ use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
 use super::refusal::{JSON, Refusal};
 use super::{pack, txn};
 use crate::model::clock::{ClockStep, deadline_after};
-use crate::model::series::{Mark, SampleExpiry, time_of};
+use crate::model::series::{self, Mark, SampleExpiry, time_of};
 use crate::model::{Change, ChangeKind, Done, Outcome, Record, StepDone, TxnDone};
 use crate::object::{ObjectId, ObjectKey, Value};
 
@@ -224,10 +224,16 @@ impl ReplyEncoder {
     }
 
     fn done(&self, key: &ObjectKey, done: Done) -> Sample {
-        let expires = if done.expires_unix_ms > 0 {
-            self.expires_unix_ms(key, done.time, done.expires_unix_ms)
-        } else {
-            0
+        let expires = match done.expires_unix_ms {
+            0 => 0,
+            // The put on a series has stored a sample.
+            mark if key.entry.is_none() && mark == (Mark::Kept { ahead_ms: 0 }).encode() => self
+                .expires_unix_ms(
+                    &ObjectKey { entry: Some(series::name(done.time)), ..key.clone() },
+                    done.time,
+                    mark,
+                ),
+            deadline => self.expires_unix_ms(key, done.time, deadline),
         };
         let numbers = [done.revision, done.created_revision, done.version, expires];
         let encoding = if done.value.is_some() { "text/plain".to_owned() } else { String::new() };

@@ -245,6 +245,9 @@ impl<R: Runtime> RequestHandler<R> {
         {
             return Ok(Some(Parsed::Staged(held)));
         }
+        if self.series.rule().is_some() && !self.is_copy(&request, &query.parameters) {
+            self.name_samples(&mut request.command.operation)?;
+        }
         self.check_formats(&request.command)?;
         self.check_upload(&request.command.operation)?;
         self.check_disk_space(&request.command)?;
@@ -289,9 +292,10 @@ impl<R: Runtime> RequestHandler<R> {
             planted_panic("decoding", &key);
             request::plain(keys, shard, limit, key.as_str(), body)
         });
-        let admitted = parsed.flatten().and_then(|command| {
+        let admitted = parsed.flatten().and_then(|mut command| {
             self.check_serving()?;
-            if let Some(command) = &command {
+            if let Some(command) = &mut command {
+                self.name_samples(&mut command.operation)?;
                 self.check_restored()?;
                 self.check_disk_space(command)?;
                 self.check_quota(command)?;

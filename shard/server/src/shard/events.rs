@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use odgm_shard_protocol::object::Value;
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
-use odgm_shard_protocol::protocol::{Plane, ReplyEncoder};
+use odgm_shard_protocol::protocol::{Plane, ReplyEncoder, commit};
 use odgm_storage::data::Direction;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{self, Congestion, Priority};
@@ -39,6 +39,13 @@ const BATCHES: usize = 64;
 /// Maximum number of changes published from one view of the history.
 const HISTORY_PAGE: u64 = 1000;
 
+/// The changes of whole commands, as far as they fit in the queue.
+struct Commit {
+    changes: Vec<Change>,
+    /// The revision of the last change.
+    end: u64,
+}
+
 /// Publishes the changes of one shard.
 pub struct EventManager {
     enabled: AtomicBool,
@@ -57,8 +64,8 @@ pub struct EventManager {
     published: AtomicU64,
     queue_bytes: usize,
     queued_bytes: AtomicUsize,
-    sender: mpsc::UnboundedSender<Vec<Change>>,
-    receiver: Mutex<Option<mpsc::UnboundedReceiver<Vec<Change>>>>,
+    sender: mpsc::UnboundedSender<Commit>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<Commit>>>,
     earliest_deadline: Arc<EarliestDeadline>,
     waiters: Arc<Waiters>,
     files: Arc<FileUse>,
@@ -165,9 +172,7 @@ impl EventManager {
         self.earliest_deadline.note(&changes);
         self.waiters.notify(&changes);
         self.files.note_changes(&changes);
-        if !self.publishes() || changes.is_empty() {
-            return;
-        }
+        let Some(end) = changes.last().filter(|_| self.publishes()).map(|last| last.revision) else { return };
         let mut queued = self.queued_bytes.load(Ordering::Relaxed);
         let mut taken = 0;
         let fitting = changes.iter().take_while(|change| {
@@ -188,7 +193,7 @@ impl EventManager {
         if fitting > 0 {
             self.queued_bytes.fetch_add(taken, Ordering::Relaxed);
             // Fails only if the publisher has finished, in which case this replica is no longer serving.
-            let _ = self.sender.send(changes);
+            let _ = self.sender.send(Commit { changes, end });
         }
     }
 
@@ -204,8 +209,8 @@ impl EventManager {
             stop: stop.clone(),
             epoch: 0,
             next: 0,
-            declared: [None, None],
-            has_subscribers: [true; 2],
+            declared: [None, None, None],
+            has_subscribers: [true; 3],
         };
         let mut batches = Vec::new();
         loop {
@@ -214,11 +219,11 @@ impl EventManager {
                 None | Some(Select2::First(0)) => break,
                 Some(_) => {}
             }
-            let changes: Vec<Change> = batches.drain(..).flatten().collect();
-            let bytes: usize = changes.iter().map(weight).sum();
+            let commits = std::mem::take(&mut batches);
+            let bytes: usize = commits.iter().flat_map(|commit| &commit.changes).map(weight).sum();
             let waits = publisher.may_wait() && blocks;
             let work = move || {
-                publisher.publish_all(changes);
+                publisher.publish_all(commits);
                 publisher
             };
             publisher = if waits { R::blocking(work).await } else { work() };
@@ -248,10 +253,11 @@ struct Publisher {
     epoch: u64,
     /// The next revision to publish.
     next: u64,
-    /// The publisher declarations, which track whether there are subscribers: to whole events, and to their keys.
-    declared: [Option<Box<dyn session::Publisher>>; 2],
+    /// The publisher declarations, which track whether there are subscribers: to whole events, to their keys, and to
+    /// events with the ends of their commits.
+    declared: [Option<Box<dyn session::Publisher>>; 3],
     /// Whether there were subscribers when the current changes arrived.
-    has_subscribers: [bool; 2],
+    has_subscribers: [bool; 3],
 }
 
 impl Publisher {
@@ -266,15 +272,15 @@ impl Publisher {
     }
 
     /// Publishes changes, preceded by any missing earlier ones. May block on disk or network I/O.
-    fn publish_all(&mut self, changes: Vec<Change>) {
+    fn publish_all(&mut self, commits: Vec<Commit>) {
         // Declare only at the first change: the cost of a declaration on every node grows with the number of
         // partitions.
-        if self.declared[0].is_none() && !changes.is_empty() {
+        if self.declared[0].is_none() && !commits.is_empty() {
             let PublisherParts { encoder, session, .. } = &self.parts;
             let shard = encoder.shard();
             let key = encoder.keys().shard(Plane::Event, &shard.collection, shard.partition);
             // If this fails, publishing reports the error.
-            self.declared = [&key, &key_only(&key)]
+            self.declared = [&key, &key_only(&key), &commit::key(&key)]
                 .map(|key| session.publisher(key, Priority::Events, Congestion::Drop).ok());
         }
         let epoch = self.events.epoch.load(Ordering::SeqCst);
@@ -291,12 +297,14 @@ impl Publisher {
             }
             behind = true;
         }
-        for change in changes {
+        for (change, end) in
+            commits.into_iter().flat_map(|it| it.changes.into_iter().zip(std::iter::repeat(it.end)))
+        {
             if change.revision > self.next {
                 self.publish_history(change.revision);
             }
             if change.revision == self.next {
-                self.publish(change);
+                self.publish(change, end);
             }
         }
         if behind {
@@ -327,7 +335,7 @@ impl Publisher {
                 match change {
                     Ok(change) => {
                         self.count_dropped(change.revision - self.next);
-                        self.publish(change);
+                        self.publish(change, view.revision());
                     }
                     Err(error) => {
                         tracing::error!(%error, "failed to read a change from the history");
@@ -344,7 +352,7 @@ impl Publisher {
         self.parts.metrics.events_dropped.increment(changes);
     }
 
-    fn publish(&mut self, change: Change) {
+    fn publish(&mut self, change: Change, end: u64) {
         self.next = change.revision + 1;
         let PublisherParts { encoder, session, metrics, .. } = &self.parts;
         if self.has_subscribers[1] {
@@ -357,6 +365,14 @@ impl Publisher {
             event.key = key_only(&event.key);
             // A sync finds a missed change by its next poll.
             let _ = session.publish(event, Priority::Events, Congestion::Drop);
+        }
+        if self.has_subscribers[2] {
+            // A cache replays what it has missed.
+            let _ = session.publish(
+                commit::mark(encoder.event(change.clone()), end),
+                Priority::Events,
+                Congestion::Drop,
+            );
         }
         if !self.has_subscribers[0] {
             return metrics.events.increment(1);

@@ -88,9 +88,19 @@ impl<R: Runtime> RequestHandler<R> {
         object.is_some_and(|object| partitioner.partition(&object, shard.partitions) != shard.partition)
     }
 
-    fn answer_at(&self, period: Arc<Period>, kind: ReadKind, query: Query, deadline: R::Instant) {
+    /// Returns the state at a moment. May block on disk I/O.
+    pub(super) fn view_at(&self, present: ObjectView, moment: Moment) -> Result<ObjectView, Refusal> {
+        self.check_has_past()?;
+        Ok(self.start_of(&*self.period(present, (moment, None), None, Duration::ZERO)?))
+    }
+
+    fn start_of(&self, period: &Period) -> ObjectView {
         let view = period.start.view();
-        let view = if self.series.rule().is_some() { view.sparing_samples() } else { view };
+        if self.series.rule().is_some() { view.sparing_samples() } else { view }
+    }
+
+    fn answer_at(&self, period: Arc<Period>, kind: ReadKind, query: Query, deadline: R::Instant) {
+        let view = self.start_of(&period);
         let kind = match kind {
             // The pages agree without a held view.
             ReadKind::List(list) => {

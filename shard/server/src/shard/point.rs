@@ -49,8 +49,15 @@ impl<R: Runtime> RequestHandler<R> {
             }
             None => {
                 let read = || if point.keys_only { view.describe(&point.key) } else { view.get(&point.key) };
-                match download.map_or_else(read, |at| self.chunk(view, &point.key, at)) {
-                    Ok(Some(record)) => Ok(self.record_reply(plane, &point.key, record, point.keys_only)),
+                let value = || {
+                    let record = download.map_or_else(read, |at| self.chunk(view, &point.key, at))?;
+                    Ok(record.map(|record| self.record_reply(plane, &point.key, record, point.keys_only)))
+                };
+                match self
+                    .newest_sample(view, plane, point)
+                    .and_then(|sample| sample.map_or_else(value, |it| Ok(Some(it))))
+                {
+                    Ok(Some(sample)) => Ok(sample),
                     Ok(None) if point.missing_empty => return drop(query),
                     Ok(None) => match view.head(&point.key.object) {
                         Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),

@@ -98,6 +98,11 @@ impl Retention {
         Some(unix_ms(time_of(key)?).saturating_add(self.period_ms(key)?))
     }
 
+    /// Returns whether a key is the object of a series, and thus stands for its newest sample.
+    pub(super) fn is_series(&self, key: &ObjectKey) -> bool {
+        key.entry.is_none() && self.period_ms(key).is_some()
+    }
+
     /// Returns the retention of a sample, or of the samples of an object.
     fn period_ms(&self, key: &ObjectKey) -> Option<u64> {
         self.names.retention(key).map(millis)
@@ -112,6 +117,7 @@ impl Retention {
         let mut dropped = 0;
         operation.replace_ttls(|key, ttl_ms| match time_of(key).zip(self.expires_unix_ms(key)) {
             None => ttl_ms,
+            Some(_) if ttl_ms == Some(Mark::NAMED_ON_ARRIVAL.encode()) => ttl_ms,
             Some((taken, expires)) if expires <= earliest || unix_ms(taken) > latest => {
                 dropped += 1;
                 Some(Mark::Dropped.encode())

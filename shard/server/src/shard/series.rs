@@ -1,14 +1,16 @@
 //! Applies the current [`Retention`] of a collection to the writes, reads and replies of one shard.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use odgm_shard_protocol::model::series::{Mark, SampleExpiry};
+use odgm_shard_protocol::model::series::{MAX_AHEAD_MS, Mark, SampleExpiry};
 use odgm_shard_protocol::object::ObjectKey;
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 
 use super::budget::Limits;
 use super::metrics::ShardMetrics;
 use super::retention::{Retention, with_wall_clock};
+use crate::ntp::ntp64_ms;
 use crate::replication::ShardState;
 use crate::runtime::Runtime;
 use crate::state::{Horizon, ObjectView, Operation, Outcome};
@@ -18,6 +20,8 @@ use crate::state::{Horizon, ObjectView, Operation, Outcome};
 pub(super) struct Series {
     pub(super) limits: watch::Receiver<Limits>,
     pub(super) metrics: Arc<ShardMetrics>,
+    /// The time of the last sample that this replica has named, NTP64.
+    pub(super) named: Mutex<u64>,
 }
 
 /// The samples of a command that is being proposed.
@@ -31,6 +35,17 @@ pub(super) struct AdmittedSamples {
 impl Series {
     pub(super) fn rule(&self) -> Option<Arc<Retention>> {
         self.limits.borrow().series.clone()
+    }
+
+    /// Returns the time for a new sample. The times increase, unless the clock is set far back.
+    pub(super) fn next_time(&self, wall: u64) -> u64 {
+        let mut last = self.named.lock().unpoisoned();
+        *last = if (wall..wall.saturating_add(ntp64_ms(MAX_AHEAD_MS))).contains(&*last) {
+            *last + 1
+        } else {
+            wall
+        };
+        *last
     }
 
     /// Like [`ObjectView::hiding_expired`], but leaves samples to the retention.

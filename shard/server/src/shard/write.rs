@@ -69,11 +69,8 @@ impl<R: Runtime> RequestHandler<R> {
                 }
                 query.respond(Ok(sample));
             }
-            Err(mut refused) => {
-                let names_claim = query.parameters.split(';').any(|pair| pair.starts_with("if_claim="));
-                if names_claim && refused.code == Code::Conflict && !refused.facts.contains_key("replaced") {
-                    refused.message = format!("the claim has ended: {}", refused.message);
-                }
+            Err(refused) => {
+                let refused = as_asked(refused, &query.parameters);
                 self.refuse(Plane::Command, query, refused)
             }
         }
@@ -196,6 +193,19 @@ fn pending<T>(
     match proposal.as_mut().now_or_never() {
         Some(outcome) => outcome.map(|_| None),
         None => Ok(Some(proposal)),
+    }
+}
+
+/// Words a conflict for the condition of the request, if the command has a revision in its place.
+fn as_asked(refused: Refusal, parameters: &str) -> Refusal {
+    let has = |name| parameters.split(';').any(|pair| pair.starts_with(name));
+    match refused.facts.get("revision").and_then(|it| it.as_u64()).filter(|_| refused.code == Code::Conflict)
+    {
+        Some(revision) if has("if_absent=1") => state::Refusal::Exists { revision }.into(),
+        Some(revision) if has("if_claim=") && !refused.facts.contains_key("replaced") => {
+            Refusal::new(Code::Conflict, "the claim has ended").with("revision", revision)
+        }
+        _ => refused,
     }
 }
 

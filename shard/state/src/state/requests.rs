@@ -248,7 +248,13 @@ fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
         }
     };
     let mut operation = operation.clone();
-    operation.replace_ttls(|key, ttl_ms| ttl_ms.filter(|ttl_ms| Mark::decode(key, *ttl_ms).is_none()));
+    operation.edit_puts(|key, _, ttl_ms| {
+        if ttl_ms.take_if(|ttl_ms| Mark::decode(key, *ttl_ms).is_some())
+            == Some(Mark::NAMED_ON_ARRIVAL.encode())
+        {
+            key.entry = None;
+        }
+    });
     match &mut operation {
         Operation::Lock(request) => request.wait_ms = 0,
         Operation::Conditional { step, .. } => clear(step),

@@ -5,6 +5,7 @@
 //! plane needs its own keys.
 
 use odgm_node_mirror::board::NOTICE;
+use odgm_shard_protocol::protocol::commit::WITH_COMMIT;
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 
 use super::captured::CapturedKeys;
@@ -104,7 +105,11 @@ impl Keys {
                     // publishers.
                     let history: Vec<_> = events.iter().map(|key| format!("{key}/@adv/**")).collect();
                     self.asked.extend(events.iter().chain(&history).cloned());
-                    self.watched.extend(events.iter().map(|key| format!("{key}{KEY_ONLY}")));
+                    self.watched.extend(
+                        events
+                            .iter()
+                            .flat_map(|key| [KEY_ONLY, WITH_COMMIT].map(|form| format!("{key}{form}"))),
+                    );
                     self.watched.extend(events.into_iter().chain(history.iter().cloned()));
                     self.seen.extend(history);
                     self.served.extend([whole(&plane("@ev")), format!("{}/@adv/**", whole(&plane("@ev")))]);

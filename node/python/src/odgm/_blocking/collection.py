@@ -43,7 +43,7 @@ class Collection:
         return run(self._core.get(key, local=local, at=at))
 
     def stored_key(self, name: str) -> str:
-        """Returns the key under which a captured zenoh key is stored, for all other methods."""
+        """Returns the key under which a captured zenoh key is stored, for patterns and ranges."""
         return run(self._core.stored_key(name))
 
     def captured_key(self, key: str) -> str | None:

@@ -105,6 +105,7 @@ impl<R: Runtime> RequestHandler<R> {
                 && get.capture.series.is_none()
                 && !get.is_for_subscriber
                 && parameter(&get.query, "_time").is_none()
+                && parameter(&get.query, "at").is_none()
         });
         if !points.is_empty() {
             let (this, inbox, horizon) = (self.clone(), inbox.clone(), horizon.clone());
@@ -165,7 +166,11 @@ impl<R: Runtime> RequestHandler<R> {
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
             let check = || if is_over() { Err(Error::Timeout(timeout)) } else { Ok(()) };
             let send = |view| contain(|| self.send_captured(&view, &wanted, &replies, &check))?;
-            match view.and_then(send) {
+            let earlier = |view| match wanted.at {
+                Some(moment) if !wanted.leaves(&wanted.keys) => self.view_at(view, moment),
+                _ => Ok(view),
+            };
+            match view.and_then(earlier).and_then(send) {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
                 Err(refused) => {
                     self.metrics.refused(Plane::Data.name(), refused.code.name());
@@ -209,7 +214,9 @@ impl<R: Runtime> RequestHandler<R> {
         }
         let (capture, window) = (&wanted.capture, wanted.window.filter(|_| !wanted.is_for_subscriber));
         let selection = capture.selection(&wanted.keys);
-        let history = view.history().map_err(refusal::of)?;
+        // An earlier state has no history of its own, and is read without a window.
+        let history = if wanted.at.is_some() { self.state.view().history() } else { view.history() }
+            .map_err(refusal::of)?;
         let (mut changes, mut retained_since): (Rows<'_>, _) = (Box::new(std::iter::empty()), None);
         if let Some(window) = window.filter(|_| history.enabled) {
             retained_since = time_of(view, history.oldest, &history).map_err(refusal::of)?;
@@ -221,7 +228,7 @@ impl<R: Runtime> RequestHandler<R> {
         let values = values
             .map(|row| row.map(|(key, record)| (key, Some(record.value), record.time)))
             .filter(|row| !matches!((row, retained_since), (Ok((.., time)), Some(since)) if *time >= since));
-        let has_marks = view.has_outdated().map_err(refusal::of)?;
+        let has_marks = wanted.at.is_none() && view.has_outdated().map_err(refusal::of)?;
         for row in values.chain(changes) {
             let (stored, value, time) = check().and(row).map_err(refusal::of)?;
             let is_wanted = wanted.window.is_none_or(|window| window.contains(time))
@@ -231,6 +238,7 @@ impl<R: Runtime> RequestHandler<R> {
             let Some(key) = key.filter(|key| wanted.includes(key)) else { continue };
             // An outdated value is still true of its own time.
             if window.is_none()
+                && wanted.at.is_none()
                 && (wanted.inbox.withdrawn.contains(&stored)
                     || has_marks && view.is_outdated(&stored, time).map_err(refusal::of)?)
             {

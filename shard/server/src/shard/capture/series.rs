@@ -35,7 +35,11 @@ pub(super) fn read(
             continue;
         };
         let Some(answering) = wanted.answering(&key, &stored) else { continue };
-        if wanted.newest.is_some() && !rmw::accumulates(&key) && is_withdrawn(view, wanted, &stored)? {
+        if wanted.newest.is_some()
+            && wanted.at.is_none()
+            && !rmw::accumulates(&key)
+            && is_withdrawn(view, wanted, &stored)?
+        {
             continue;
         }
         let selection = entries_of(&stored.object)

@@ -1,8 +1,9 @@
 //! What a get on captured keys asks for. Parameters that are not read here belong to the application.
 
+use odgm_shard_protocol::model::Moment;
 use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::object::{ObjectKey, Value};
-use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration, shown};
+use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration, percent_decode, shown};
 use odgm_shard_protocol::protocol::{Refusal, request};
 use odgm_transport::session::Query;
 use odgm_transport::time_window::TimeWindow;
@@ -22,6 +23,8 @@ pub(super) struct Wanted {
     pub(super) capture: Arc<Capture>,
     pub(super) keys: KeyExpr<'static>,
     pub(super) window: Option<TimeWindow>,
+    /// The moment whose state is read instead of the present one.
+    pub(super) at: Option<Moment>,
     pub(super) thinning: Option<Thinning>,
     /// The number of newest samples of each key, unless all in the window are wanted.
     pub(super) newest: Option<usize>,
@@ -64,6 +67,12 @@ impl Wanted {
         if thinning.is_some() && window.is_none() {
             return Err(Refusal::parameter("step requires _time, such as _time=[now(-1d)..]"));
         }
+        let at = parameter(query, "at").map(|text| {
+            let moment = percent_decode(text).and_then(|text| text.parse().ok()).filter(|_| window.is_none());
+            moment.ok_or_else(|| {
+                Refusal::parameter(format!("at must be {}, and excludes _time", Moment::SYNTAX))
+            })
+        });
         let depth =
             parameter(query, "_max").and_then(|max| max.parse().ok()).unwrap_or(MAX_HISTORY).min(MAX_HISTORY);
         let newest = if *is_for_subscriber { Some(depth) } else { window.is_none().then_some(1) };
@@ -72,6 +81,7 @@ impl Wanted {
             capture: capture.clone(),
             keys: keys.clone(),
             window,
+            at: at.transpose()?,
             thinning,
             newest,
             now,

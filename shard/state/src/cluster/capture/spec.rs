@@ -67,8 +67,7 @@ impl CaptureSpec {
 
     /// Returns the chunks before the first wildcard, or before the last chunk if there is no wildcard.
     pub(super) fn prefix(&self) -> &str {
-        let fixed = self.keys.split('*').next().unwrap_or_default();
-        fixed.rsplit_once('/').map_or("", |(prefix, _)| prefix)
+        odgm_shard_protocol::model::naming::prefix(&self.keys)
     }
 
     pub(super) fn strips_prefix(&self) -> bool {

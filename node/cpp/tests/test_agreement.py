@@ -1,0 +1,203 @@
+"""Seeded operations through every client. What one of them writes, all read alike, or all refuse with one code."""
+
+import asyncio
+import contextlib
+import json
+import random
+import re
+import subprocess
+import urllib.error
+import urllib.parse
+import urllib.request
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import odgm
+import odgm.aio
+import pytest
+import zenoh
+from drivers import Driver, create
+from nodes import PROGRAM, Node, running, until
+
+STEPS = 70
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    node = Node(tmp_path_factory.mktemp("node"))
+    node.config["http"]["data"] = True
+    with running([node]):
+        yield node
+
+
+@contextlib.contextmanager
+def rust(node, things):
+    command = [PROGRAM.parent / "examples/driver", node.endpoint, things.name]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+
+        def call(do, **fields):
+            print(json.dumps({"do": do, **fields}), file=process.stdin, flush=True)
+            return json.loads(process.stdout.readline())
+
+        yield call
+
+
+def python(things, wait=lambda result: result, collect=list):
+    def call(do, key=None, **fields):
+        try:
+            if do == "list":
+                return {"gives": [item.key for item in wait(collect(things.list(page_size=2, **fields)))]}
+            result = wait(getattr(things, do.replace("erase", "delete"))(key, **fields))
+            return {"gives": getattr(result, "text", None)}
+        except odgm.Refused as refusal:
+            return {"fails": refusal.code}
+
+    return call
+
+
+async def collected(items):
+    return [item async for item in items]
+
+
+def key_of(line):
+    return "/".join(filter(None, [line["object"], line.get("entry")]))
+
+
+def command_line(node, things):
+    def call(do, key=None, value=None, pattern=None, **fields):
+        flags = [f"--{name.replace('_', '-')}" + ("" if it is True else f"={it}") for name, it in fields.items() if it]
+        arguments = [do.replace("erase", "delete"), *flags, f"{things.name}/{key or pattern}", *filter(None, [value])]
+        with node.command(*arguments) as process:
+            output, errors = process.communicate()
+        if process.returncode:
+            return {"fails": re.search("[A-Z_]{6,}", output + errors)[0]}
+        return {"gives": list(map(key_of, json.loads(output))) if do == "list" else json.loads(output).get("value")}
+
+    return call
+
+
+def http(node, things, is_captured):
+    def call(do, key=None, value=None, pattern=None, **fields):
+        fields = {name: int(it) if isinstance(it, bool) else it for name, it in fields.items()}
+        fields |= {"op": do} if do == "increment" else {}
+        path = key if key and is_captured else f"odgm/{things.name}/all/{key or pattern}"
+        url = f"{node.url}/{urllib.parse.quote(path, safe='/*')}?{urllib.parse.urlencode(fields)}"
+        method = {"put": "PUT", "erase": "DELETE", "increment": "POST"}.get(do, "GET")
+        request = urllib.request.Request(url, value and value.encode(), method=method)
+        try:
+            text = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).read().decode()
+        except urllib.error.HTTPError as error:
+            return {"fails": json.load(error)["code"]}
+        return {"gives": [key_of(json.loads(line)) for line in text.splitlines()] if do == "list" else text}
+
+    return call
+
+
+def plain_zenoh(session, things, is_captured):
+    def ask(selector, value=None):
+        return list(session.get(selector, payload=value, consolidation=zenoh.ConsolidationMode.NONE))
+
+    def call(do, key=None, value=None, if_absent=False, **fields):
+        if do == "list":
+            found = ask(f"odgm/{things.name}/*/{fields['pattern']}?start={fields['start']}")
+            keys = sorted((str(it.ok.key_expr).split("/")[3:] for it in found), reverse=fields["reverse"])
+            return {"gives": ["/".join(key) for key in keys[: fields["limit"]]]}
+        name = key if is_captured else f"odgm/{things.name}/*/{key}"
+        if do == "put" and not if_absent:
+            session.put(name, value, congestion_control=zenoh.CongestionControl.BLOCK)
+            return {"gives": until(lambda: call("get", key) == {"gives": value})}
+        if do != "get":
+            name = f"odgm/@cmd/{things.name}/*/{things.stored_key(key) if is_captured else key}"
+            name += f"?op={do.replace('erase', 'delete')}" + ";if_absent=1" * if_absent
+        for reply in ask(name, value):
+            text = (reply.ok or reply.err).payload.to_string()
+            return {"gives": text} if reply.ok else {"fails": json.loads(text)["code"]}
+        return {"gives": None}
+
+    return call
+
+
+@contextlib.contextmanager
+def all_clients(node, grid, things, is_captured):
+    async def connect():
+        return await odgm.aio.connect(node.endpoint)
+
+    with rust(node, things) as in_rust, Driver("address") as in_cpp, asyncio.Runner() as loop:
+        in_cpp.connect(node.endpoint, things.name)
+        awaited = loop.run(connect())
+        yield {
+            "Rust": in_rust,
+            "Python": python(things),
+            "asyncio": python(awaited.collection(things.name), loop.run, collected),
+            "C++": in_cpp.result,
+            "command line": command_line(node, things),
+            "HTTP": http(node, things, is_captured),
+            "zenoh": plain_zenoh(grid.session, things, is_captured),
+        }
+        loop.run(awaited.close())
+
+
+def read(call, key):
+    result = call("get", key=key)
+    return None if result.get("fails") == "NOT_FOUND" else result.get("gives", result)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("kind", ["plain", "captured", "series"])
+def test_all_clients_agree(node, grid, kind, partitions):
+    chance, root = random.Random(f"{kind}{partitions}"), uuid.uuid4().hex[:8]
+    capture = {"keys": f"{root}/**"} | ({"series": "1d"} if kind == "series" else {"object_chunks": 2})
+    things = create(grid, partitions=partitions, capture=[] if kind == "plain" else [capture])
+    keys = ["a", "b", "a-", "ü", "c/x", "c/y", "d/x"]
+    keys = keys if kind == "plain" else [f"{root}/{key}" for key in [*keys, "c/x/z"]]
+    values = {}
+    with all_clients(node, grid, things, kind != "plain") as clients:
+        for step in range(STEPS):
+            writer, key = list(clients)[step % len(clients)], chance.choice(keys)
+            do = chance.choice(["put", "put", "put", "increment", "erase"])
+            fields = {"value": str(1000 * (step + 1)), "if_absent": chance.random() < 0.3} if do == "put" else {}
+            refusal = "EXISTS" if fields.get("if_absent") and key in values else None
+            refusal = "UNSUPPORTED" if (do, kind) == ("increment", "series") else refusal
+            assert clients[writer](do, key=key, **fields).get("fails") == refusal, (writer, do, key, fields)
+            if do == "erase":
+                values.pop(key, None)
+            elif refusal is None:
+                values[key] = fields.get("value") or str(int(values.get(key, 0)) + 1)
+            assert {name: read(call, key) for name, call in clients.items()} == dict.fromkeys(clients, values.get(key))
+            if step % 4 == 0:
+                page = {"pattern": chance.choice(["*", "**"]), "start": chance.choice("!bc")}
+                page |= {"limit": chance.choice([1, 3, 99]), "reverse": chance.random() < 0.5}
+                lists = {name: call("list", **page) for name, call in clients.items()}
+                assert lists == dict.fromkeys(clients, lists["zenoh"]), page
+
+
+def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, grid):
+    root = uuid.uuid4().hex[:8]
+    things, key = create(grid, capture=[{"keys": f"{root}/**"}]), f"{root}/mode"
+    with all_clients(node, grid, things, is_captured=True) as clients:
+        for name in "Rust", "Python", "asyncio", "C++", "command line":
+            call = clients[name]
+            plain_zenoh(grid.session, things, is_captured=False)("put", key, "1")
+            for do, fields, expected in ("increment", {}, "2"), ("put", {"value": "7"}, "7"), ("erase", {}, None):
+                assert "gives" in call(do, key=key, **fields) and read(call, key) == expected, (name, do)
+                assert read(clients["zenoh"], key) == fields.get("value")
+
+
+@pytest.mark.parametrize("pattern", ["**", "account$*"])
+def test_caches_show_whole_transactions(node, grid, pattern):
+    things = create(grid, partitions=1)
+    steps = [odgm.Increment(f"account{number:02}", 1 if number < 20 else -1) for number in range(40)]
+    steps.append(odgm.Put("other", 0))
+    things.transaction(then=steps)
+    with rust(node, things) as in_rust, things.cache(pattern) as cache, ThreadPoolExecutor() as pool:
+
+        def transfers():
+            snapshots = [[it.text for it in cache.values()], in_rust("snapshot", pattern=pattern)["gives"]]
+            assert [sum(map(int, it)) for it in snapshots] == [0, 0]
+            return [max(map(int, it)) for it in snapshots]
+
+        transfers()
+        writing = pool.submit(lambda: [things.transaction(then=steps) for _ in range(99)])
+        while not writing.done():
+            transfers()
+        until(lambda: transfers() == [100, 100])

@@ -1,0 +1,61 @@
+//! The captures of the collections that a client uses.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use odgm_shard_protocol::model::naming::Naming;
+use odgm_shard_protocol::object::CollectionName;
+use odgm_storage_base::unpoisoned::Unpoisoned;
+use serde::Deserialize;
+
+/// The age at which captures are fetched again.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+/// The part of a capture in `@meta` that decides on names.
+#[derive(Deserialize)]
+pub(super) struct Described {
+    keys: String,
+    strip_prefix: Option<bool>,
+    object_chunks: Option<u32>,
+    series: Option<serde::de::IgnoredAny>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Captures {
+    requested: Instant,
+    pub(super) namings: Arc<[Naming]>,
+    pub(super) is_series: bool,
+}
+
+/// The captures of the collections whose metadata was fetched.
+#[derive(Debug, Default)]
+pub(super) struct KnownCaptures(Mutex<HashMap<CollectionName, Captures>>);
+
+impl KnownCaptures {
+    pub(super) fn set(&self, collection: &CollectionName, described: &[Described]) {
+        let namings = described
+            .iter()
+            .filter_map(|it| Naming::new(&it.keys, it.strip_prefix == Some(true), it.object_chunks));
+        let is_series = described.iter().any(|it| it.series.is_some());
+        self.0.lock().unpoisoned().insert(
+            collection.clone(),
+            Captures { requested: Instant::now(), namings: namings.collect(), is_series },
+        );
+    }
+
+    pub(super) fn forget(&self, collection: &CollectionName) {
+        self.0.lock().unpoisoned().remove(collection);
+    }
+
+    /// Also returns whether the caller must fetch them again.
+    pub(super) fn get(&self, collection: &CollectionName) -> Option<(Captures, bool)> {
+        let mut all = self.0.lock().unpoisoned();
+        let known = all.get_mut(collection)?;
+        let is_due = known.requested.elapsed() >= MAX_AGE;
+        if is_due {
+            known.requested = Instant::now();
+        }
+        Some((known.clone(), is_due))
+    }
+}

@@ -1,0 +1,94 @@
+//! Resolves the own names of captured keys by the description of their collection.
+//!
+//! Clients before version 0.5 stored a name of two parts as an object and an entry. Such a key stands in for the
+//! captured one until that has a value.
+
+use odgm_shard_protocol::model::naming::resolve;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::Code;
+
+use super::known_captures::Captures;
+use super::{ClientError, Consistency, GridClient, Result};
+
+/// What a name means.
+pub(super) struct Resolved {
+    pub(super) key: ObjectKey,
+    /// Where an earlier client would have stored it.
+    pub(super) earlier: Option<ObjectKey>,
+    is_series: bool,
+}
+
+impl Resolved {
+    /// Returns the keys that change when the name does. For a series, those are its samples.
+    pub(super) fn pattern(&self) -> String {
+        format!("{}{}", self.key, if self.is_series { "/*" } else { "" })
+    }
+}
+
+impl GridClient {
+    pub(super) async fn resolve(&self, collection: &CollectionName, name: &str) -> Result<Resolved> {
+        let literal = name.parse::<ObjectKey>().map_err(|refused| ClientError::Invalid(refused.to_string()));
+        let may_be_captured =
+            name.contains('/') && odgm_transport::keyexpr::new(name).is_ok() && !name.contains('*');
+        if may_be_captured
+            && let Some((key, is_series)) = Box::pin(self.captured(collection, name, literal.is_ok())).await?
+        {
+            return Ok(Resolved { earlier: literal.ok().filter(|literal| *literal != key), key, is_series });
+        }
+        Ok(Resolved { key: literal?, earlier: None, is_series: false })
+    }
+
+    /// Returns the stored keys for a pattern, which may be an own name.
+    pub(super) async fn resolve_pattern(&self, collection: &CollectionName, pattern: &str) -> Result<String> {
+        match self.resolve(collection, pattern).await {
+            Err(ClientError::Invalid(_)) => Ok(pattern.to_owned()),
+            resolved => resolved.map(|it| it.pattern()),
+        }
+    }
+
+    /// Returns the key that a read of the name finds, and the earlier key if that is hidden.
+    pub(super) async fn locate(
+        &self,
+        collection: &CollectionName,
+        resolved: Resolved,
+    ) -> Result<(ObjectKey, Option<ObjectKey>)> {
+        let Resolved { key, earlier: Some(earlier), .. } = resolved else { return Ok((resolved.key, None)) };
+        if !self.has_value(collection, &earlier).await? {
+            return Ok((key, None));
+        }
+        Ok(if self.has_value(collection, &key).await? { (key, Some(earlier)) } else { (earlier, None) })
+    }
+
+    async fn has_value(&self, collection: &CollectionName, key: &ObjectKey) -> Result<bool> {
+        match Box::pin(self.find(collection, key, Consistency::Strongest)).await {
+            Err(error) if error.code() == Some(Code::Forbidden) => Ok(false),
+            found => Ok(found?.is_some()),
+        }
+    }
+
+    /// Waits for the metadata only if it is unknown, or the name would be refused.
+    async fn captured(
+        &self,
+        collection: &CollectionName,
+        name: &str,
+        is_key: bool,
+    ) -> Result<Option<(ObjectKey, bool)>> {
+        let find = |known: Captures| Some((resolve(collection, &known.namings, name)?, known.is_series));
+        if let Some((known, is_due)) = self.captures.get(collection) {
+            if is_due {
+                let (client, collection) = (self.clone(), collection.clone());
+                tokio::spawn(async move {
+                    drop(client.closing.run_until_cancelled(Box::pin(client.meta(&collection))).await)
+                });
+            }
+            match find(known) {
+                None if !is_key => {}
+                found => return Ok(found),
+            }
+        }
+        match self.meta(collection).await {
+            Err(error) if !is_key && error.code() == Some(Code::NoCollection) => Ok(None),
+            meta => meta.map(|_| self.captures.get(collection).and_then(|(known, _)| find(known))),
+        }
+    }
+}
