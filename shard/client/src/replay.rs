@@ -4,7 +4,7 @@ use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition
 use odgm_shard_protocol::protocol::{Code, End, Plane};
 
 use super::error::invalid;
-use super::{ClientError, Collection, Event, GridClient, Place, Result};
+use super::{Collection, Event, GridClient, Place, Result};
 
 impl Collection<'_> {
     /// Returns the retained changes of a key, oldest first. [`Found::committed`](super::Found::committed) is
