@@ -4,7 +4,7 @@ use odgm_shard_client::ClientError;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 /// Why a mirror or a sync cannot go on.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// A cluster refused a request.
     #[error(transparent)]

@@ -63,6 +63,8 @@ pub struct GridClient {
     pub(super) options: Arc<ClientOptions>,
     known: Arc<Mutex<Known>>,
     pub(super) captures: Arc<KnownCaptures>,
+    /// Whether a watch probes its partitions, so that it leaves a node that is cut off.
+    pub(super) probes_watches: bool,
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
     /// The cluster format that `@meta` last reported, or 0.
@@ -137,6 +139,7 @@ impl GridClient {
             rid_window_ms,
             formats: Arc::default(),
             captures: Arc::default(),
+            probes_watches: true,
             permissions,
             refreshing,
             buffer_bytes: usize::MAX,
@@ -156,6 +159,14 @@ impl GridClient {
     #[must_use]
     pub fn with_buffer(self, bytes: usize) -> Self {
         GridClient { buffer_bytes: bytes, ..self }
+    }
+
+    /// Returns a clone for a link on which traffic is expensive. It opens no direct connections to further nodes, and
+    /// its watches send no probes, so only its requests make it leave a node that is cut off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metered(&self) -> Self {
+        GridClient { probes_watches: false, routes: None, ..self.clone() }
     }
 
     /// Makes all watches of this client and its clones take [`Turns`] when they catch up, and count the changes that

@@ -148,7 +148,8 @@ impl GridClient {
         let key = |partition: &Partition| {
             self.options.keys.matching(Plane::Event, collection, *partition, &pattern).ok()
         };
-        partitions.iter().take(MONITORED).filter_map(key).map(|key| self.pending(&key)).collect()
+        let monitored = if self.probes_watches { MONITORED } else { 0 };
+        partitions.iter().take(monitored).filter_map(key).map(|key| self.pending(&key)).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use odgm_shard_protocol::protocol::Keys;
 use odgm_shard_protocol::quantity::Period;
 use odgm_transport::endpoint;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Remote {
     pub(crate) connect: Vec<String>,
     pub(crate) root: String,

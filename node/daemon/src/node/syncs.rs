@@ -1,25 +1,26 @@
 //! Runs the `sync` and `mirror` sections of the configuration. No problem ends one of them, or the node.
 
+mod sessions;
+
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
-use odgm_node_mirror::driver::{Driver, close};
+use odgm_node_mirror::driver::Driver;
 use odgm_node_mirror::mirror::{self, Options, Plan};
 use odgm_node_mirror::presence::Presence;
-use odgm_node_mirror::problem::{Error, Problem, Side};
+use odgm_node_mirror::problem::{Problem, Side};
 use odgm_node_mirror::status::{State, Status};
 use odgm_node_mirror::stored::MIRROR_STATE;
 use odgm_node_mirror::sync::{Job, Rules};
 use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::fleet;
-use odgm_transport::login::Login;
-use odgm_transport::options::SessionOptions;
-use odgm_transport::{Session, endpoint};
+use odgm_transport::Session;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::sessions::Sessions;
 use super::probe::Probe;
 use crate::config::remote::Remote;
 use crate::config::{Configuration, MirrorOptions, SyncOptions};
@@ -31,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const LOCK_TTL: Duration = Duration::from_secs(20);
 /// Interval at which the status is published.
 const REPORT: Duration = Duration::from_secs(1);
-/// Time for a sync to release its lock, which otherwise expires, and for zenoh to report its own timeout.
+/// Time for a sync to release its lock, which otherwise expires.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The thread of the syncs, whose futures are not `Send`. It has its own runtime, which may outlive the caller's.
@@ -72,7 +73,13 @@ impl Syncs {
         let thread =
             std::thread::Builder::new().name("sync".to_owned()).stack_size(8 << 20).spawn(move || {
                 if runtime.block_on(stop.run_until_cancelled(node.ready())).is_some() {
-                    let host = Host { name: &config.node.name, local, activity, stop };
+                    let host = Host {
+                        name: &config.node.name,
+                        local,
+                        sessions: Sessions::default(),
+                        activity,
+                        stop,
+                    };
                     let syncs = join_all(config.sync.iter().map(|options| Box::pin(host.sync(options))));
                     let mirrors =
                         join_all(config.mirror.iter().map(|options| Box::pin(host.mirror(options))));
@@ -95,6 +102,7 @@ impl Syncs {
 struct Host<'a> {
     name: &'a str,
     local: GridClient,
+    sessions: Sessions,
     activity: Arc<Activity>,
     stop: CancellationToken,
 }
@@ -157,10 +165,12 @@ impl Host<'_> {
         work: impl AsyncFn(&GridClient) -> Result<(), Problem>,
     ) {
         let attempt = async || {
-            let Some(other) = self.stop.run_until_cancelled(connect(&remote)).await else { return Ok(()) };
+            let Some(other) = self.stop.run_until_cancelled(self.sessions.join(&remote)).await else {
+                return Ok(());
+            };
             let other = other.map_err(|error| side.not_connected(error))?;
-            let ended = work(&other).await;
-            close(other).await;
+            let ended = work(&other.client).await;
+            other.leave().await;
             ended
         };
         let persist = async {
@@ -190,29 +200,6 @@ fn described(collection: &str, objects: &str, connect: &[String]) -> Mirror {
         peer: Some(addresses.join(", ")),
         ..Mirror::default()
     }
-}
-
-/// Reads the files of the login each time, because they may be installed or replaced while the node runs.
-async fn connect(options: &Remote) -> Result<GridClient, Error> {
-    let Remote { connect, root, user, password_file, cacert, cert, key, .. } = options.clone();
-    let password = password_file.map(|file| match std::fs::read_to_string(&file) {
-        Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
-        Err(error) => Err(Error::Settings(format!("password_file {}: {error}", file.display()))),
-    });
-    let login =
-        Login { user: user.zip(password.transpose()?), authorities: cacert, certificate: cert.zip(key) };
-    let deadline = options.timeout.duration();
-    let endpoints = connect.iter().flat_map(|text| endpoint::complete(text)).collect();
-    let session =
-        SessionOptions { connect_timeout: Some(deadline), ..SessionOptions::client(endpoints).login(&login) };
-    session.validate().map_err(|error| Error::Settings(error.to_string()))?;
-    let client = ClientOptions { deadline, ..ClientOptions::under(&root).expect("the root is valid") };
-    let opened = tokio::time::timeout(deadline + GRACE, GridClient::open(&session, client)).await;
-    opened.unwrap_or(Err(odgm_transport::Error::Timeout(deadline))).map_err(|error| match error {
-        odgm_transport::Error::Credentials(problem) => Error::Settings(problem),
-        odgm_transport::Error::Rejected(cause) => Error::Stopped(cause),
-        error => Error::Unreachable(error.to_string()),
-    })
 }
 
 /// Shows the status in the log, the metrics and the console. Never returns.

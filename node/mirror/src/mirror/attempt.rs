@@ -46,6 +46,7 @@ fn prepare_and_run<'a>(
     plan: &'a Plan<'a>,
 ) -> BoxFuture<'a, Result<(), Problem>> {
     Box::pin(async move {
+        let target = &if plan.subset.is_whole() { target.clone() } else { target.metered() };
         let prepared = Box::pin(prepare(source, target, plan)).await;
         if let (Err(problem), false) = (&prepared, plan.options.standby) {
             let ends = [

@@ -68,6 +68,7 @@ impl<'a> Job<'a> {
         site: &'a GridClient,
     ) -> LocalBoxFuture<'a, Result<(), Problem>> {
         Box::pin(async move {
+            let site = &site.metered();
             let ended = Box::pin(self.lock_and_run(local, site)).await;
             if let Some(problem) = ended.as_ref().err().filter(|problem| problem.retry != Retry::NewAttempt) {
                 let ends = [
