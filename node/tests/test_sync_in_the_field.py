@@ -161,11 +161,45 @@ def test_one_direction_reverts_and_lists_the_changes_of_the_other_side(
     follower.put("r7:added", 1)
     robot.run(*sync)
     expected = {"r7:limit": {"speed": 1}, "r7:zone": 1}
-    assert (contents(source), contents(follower)) == (expected, expected | {"r7:earlier": 1})
+    kept, removed = ({}, {("r7:earlier", side, "put")}) if direction == "down" else ({"r7:earlier": 1}, set())
+    assert (contents(source), contents(follower)) == (expected, expected | kept)
     listed = {(it["key"], it["side"], it["kind"]) for it in robot.run("sync", things.name, "--conflicts")}
-    assert listed == {("r7:limit", side, "put"), ("r7:zone", side, "delete"), ("r7:added", side, "put")}
+    assert listed == {("r7:limit", side, "put"), ("r7:zone", side, "delete"), ("r7:added", side, "put")} | removed
     robot.run(*("both" if it == direction else it for it in sync))
-    assert contents(source) == expected | {"r7:earlier": 1}
+    assert contents(source) == expected | kept
+
+
+def test_a_robot_that_follows_removes_what_only_a_related_site_lacks(tmp_path: Path) -> None:
+    main, backup, wait = Node(tmp_path, "main"), str(tmp_path / "backup"), ("fleet", "wait", "twins/r7:override")
+    with started(main) as site:
+        twins = site.create_collection("twins", partitions=1)
+        robot = robot_of(tmp_path, main.endpoint, "twins", direction="down")
+        configured = robot.config.pop("sync")
+        with started(robot) as onboard:
+            onboard.collection("twins").put("r7:factory", 1)
+        robot.config["sync"] = configured
+        with started(robot) as onboard:
+            local = onboard.collection("twins")
+            assert onboard.synced("twins", wait=DEADLINE) and contents(local) == {"r7:factory": 1}
+            twins.put("r7:limit", 1)
+            until(lambda: contents(local) == {"r7:limit": 1})
+            main.run("backup", backup, "twins")
+            twins.put("r7:override", 2)
+            assert onboard.synced("twins", wait=DEADLINE)
+
+            site.delete_collection("twins")
+            site.create_collection("twins", partitions=1).put("r7:other", 3)
+            until(lambda: contents(local) == {"r7:limit": 1, "r7:other": 3, "r7:override": 2})
+            main.run("fleet", "wait", "twins/r7:other", "--timeout=60s")
+            until(lambda: main.run("fleet")[0]["syncs"][0]["extra"] == 2)
+            assert "missing: robot" in main.run(*wait, "--timeout=1s", code=1)
+
+            site.delete_collection("twins")
+            main.run("restore", backup)
+            main.run(*wait, "--timeout=60s")
+            assert contents(local) == {"r7:limit": 1}
+            listed = {it["key"]: it["value"] for it in robot.run("sync", "--conflicts")}
+            assert listed == {"r7:factory": "1", "r7:override": "2", "r7:other": "3"}
 
 
 def test_only_differences_cross_the_link_and_a_large_value_blocks_nothing(

@@ -79,7 +79,8 @@ impl Record {
     pub(super) fn differs_from(&self, other: &Record) -> bool {
         let [own, other] = [self, other].map(|record| {
             let it = &record.report;
-            let state = (record.is_silent, it.lag_ms.is_some(), &it.problem, it.conflicts, it.refused);
+            let state =
+                (record.is_silent, it.lag_ms.is_some(), &it.problem, it.conflicts, it.refused, it.extra);
             (&it.name, &it.version, &it.direction, &it.history, &it.refused_keys, state)
         });
         own != other

@@ -190,6 +190,7 @@ impl Entry {
             history: report.history,
             revisions: report.revisions,
             pending: report.pending,
+            extra: report.extra,
         }
     }
 }

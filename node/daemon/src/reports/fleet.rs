@@ -61,6 +61,8 @@ pub struct SyncStatus {
     pub revisions: Vec<u64>,
     /// The keys whose values the robot may still lack.
     pub pending: Vec<String>,
+    /// The number of keys that it keeps although it only follows this cluster, which lacks them.
+    pub extra: u64,
 }
 
 impl Robot {

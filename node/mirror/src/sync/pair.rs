@@ -67,6 +67,8 @@ pub(super) struct Pair<'a> {
     pub(super) polled: Cell<Option<u64>>,
     /// The number of changes that were seen at the site.
     pub(super) site_changes: Cell<u64>,
+    /// Whether the site had none of the objects, and `site_changes` at that time.
+    site_emptiness: Cell<Option<(bool, u64)>>,
     /// Whether a conflict was listed since they were last counted.
     pub(super) has_listed: Cell<bool>,
     /// A revision that each partition is known to have reached.
@@ -101,6 +103,7 @@ impl<'a> Pair<'a> {
             wake: Notify::new(),
             polled: Cell::new(None),
             site_changes: Cell::new(0),
+            site_emptiness: Cell::new(None),
             has_listed: Cell::new(false),
         }
     }
@@ -139,6 +142,13 @@ impl<'a> Pair<'a> {
         let reached = &self.reached[side as usize][partition.0 as usize];
         reached.set(reached.get().max(revision));
         reached.get()
+    }
+
+    /// Returns whether the site was found empty, and has changed since.
+    pub(super) fn may_site_be_filled(&self) -> bool {
+        self.site_emptiness
+            .get()
+            .is_some_and(|(is_empty, changes)| is_empty && changes != self.site_changes.get())
     }
 
     fn locate(&self, side: SyncSide, object: &ObjectId) -> (&End, Partition) {
@@ -405,6 +415,19 @@ impl Clusters for Pair<'_> {
 
     fn reserve(&self, object: &ObjectId) -> bool {
         self.queue.borrow_mut().reserve(object)
+    }
+
+    async fn is_site_complete(&self) -> Result<bool, Problem> {
+        if self.state.record().sides[SyncSide::Site as usize].is_unrelated {
+            return Ok(false);
+        }
+        if let Some((is_empty, _)) = self.site_emptiness.get().filter(|_| !self.may_site_be_filled()) {
+            return Ok(!is_empty);
+        }
+        let changes = self.site_changes.get();
+        let is_empty = self.ends[SyncSide::Site as usize].is_empty().await?;
+        self.site_emptiness.set(Some((is_empty, changes)));
+        Ok(!is_empty)
     }
 
     fn is_past_retention(&self, key: &ObjectKey, local_ms: u64) -> bool {

@@ -118,18 +118,13 @@ impl<'a> Positions<'a> {
 
     async fn store(&self) -> Result<(), Problem> {
         let pair = self.pair;
-        let unsettled = || -> (Vec<_>, Vec<_>) {
-            let queue = pair.queue.borrow();
-            queue
-                .unsettled()
-                .take(MAX_UNSETTLED + 1)
-                .map(|(key, change, _)| (key.to_string(), change.is_written))
-                .collect()
-        };
         let change = |record: &mut super::record::Record| {
-            let (keys, written) = unsettled();
-            let advances = keys.len() <= MAX_UNSETTLED;
-            let is_rebased = pair.queue.borrow().unsettled().all(|(_, change, _)| change.after.is_some());
+            let queue = pair.queue.borrow();
+            let unsettled = |is_extra| {
+                queue.unsettled().filter(move |(.., pause)| (*pause == Some(Pause::Extra)) == is_extra)
+            };
+            let advances = unsettled(false).nth(MAX_UNSETTLED).is_none();
+            let is_rebased = unsettled(false).all(|(_, change, _)| change.after.is_some());
             for ((followed, end), next) in record.sides.iter_mut().zip(&pair.ends).zip(&self.next) {
                 followed.lineage = end.lineage();
                 if advances {
@@ -138,8 +133,9 @@ impl<'a> Positions<'a> {
                 }
             }
             if advances {
-                record.unsettled = keys;
-                record.written = written;
+                let keys = unsettled(false).chain(unsettled(true)).take(MAX_UNSETTLED);
+                (record.unsettled, record.written) =
+                    keys.map(|(key, change, _)| (key.to_string(), change.is_written)).collect();
             }
         };
         let mut changed = pair.state.record().clone();
@@ -154,7 +150,8 @@ impl<'a> Positions<'a> {
     fn update_status(&self) {
         let Pair { status, ends: [_, site], .. } = self.pair;
         let queue = self.pair.queue.borrow();
-        let open = || queue.unsettled().filter(|(.., pause)| *pause != Some(Pause::Expiring));
+        let open =
+            || queue.unsettled().filter(|(.., pause)| !matches!(pause, Some(Pause::Expiring | Pause::Extra)));
         if open().all(|(_, change, pause)| change.after.is_some() || pause.is_some()) {
             status.finish_copy(ALL, Position::default());
         }
@@ -167,8 +164,10 @@ impl<'a> Positions<'a> {
         });
         let deferred = self.pair.link.deferred.borrow();
         let mut lacking = BTreeMap::<_, Option<u64>>::new();
-        for (key, change, _) in open().filter(|(_, change, _)| change.revisions[SyncSide::Site as usize] > 0)
-        {
+        // A key that was only found here may be one that the site lacks, and that is about to be removed.
+        let concerns_site =
+            |change: &Change| change.revisions[SyncSide::Site as usize] > 0 || change.after.is_none();
+        for (key, change, _) in open().filter(|(_, change, _)| concerns_site(change)) {
             let passed = lacking.entry(key).or_default();
             *passed = change.passed.max(*passed);
         }
@@ -183,6 +182,8 @@ impl<'a> Positions<'a> {
             }
         }
         status.with_report(|report| {
+            report.extra =
+                queue.unsettled().filter(|(.., pause)| *pause == Some(Pause::Extra)).count() as u64;
             report.refused = deferred.keys().len() as u64;
             report.refused_keys = deferred.keys().take(fleet::MAX_KEYS).map(ToString::to_string).collect();
             if pending.len() <= fleet::MAX_KEYS {

@@ -52,6 +52,8 @@ impl Change {
 pub(super) enum Pause {
     Busy,
     Expiring,
+    /// It waits until the site has some of the objects.
+    Extra,
     Refused,
     TimedOut,
 }

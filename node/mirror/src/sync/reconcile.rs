@@ -59,6 +59,8 @@ pub(super) enum Outcome {
     Equal([u64; 2]),
     /// See [`Next::Leave`].
     Left,
+    /// The sync only follows the site, but keeps this key although the site lacks it. See [`Clusters::is_site_complete`].
+    Extra,
     /// The key or its object keeps changing.
     Busy,
     /// See [`Next::AwaitExpiry`].
@@ -97,6 +99,9 @@ pub(super) trait Clusters {
     fn share(&self, key: &ObjectKey);
     /// Reserves the object for the rest of the turn. Returns `false` if another key of it is in its turn.
     fn reserve(&self, object: &ObjectId) -> bool;
+    /// Returns whether a key that the site lacks is not wanted there, because the site has some of the objects and is the
+    /// one that the sync has followed.
+    async fn is_site_complete(&self) -> Result<bool, Problem>;
     /// Returns whether both sides keep a sample by their own retention, and the local one may have removed it.
     fn is_past_retention(&self, key: &ObjectKey, local_ms: u64) -> bool;
     /// Returns the commit time of a local write that has shortened a TTL, if that has run out across a restart.
@@ -154,6 +159,7 @@ impl<C: Clusters> Reconciler<'_, C> {
             }
             let Next::Write(step, losses) = next else {
                 outcome = Ok(match next {
+                    Next::Leave if self.rules.source() == Some(SyncSide::Site) => Outcome::Extra,
                     Next::Leave => Outcome::Left,
                     Next::AwaitExpiry => Outcome::Expiring,
                     _ => Outcome::Equal(versions.each_ref().map(|version| version.changed().revision)),

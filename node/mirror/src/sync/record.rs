@@ -62,6 +62,9 @@ pub(super) struct Followed {
     /// Whether the revisions were seen to go back.
     pub(super) has_lost_changes: bool,
     pub(super) rewind: Option<Rewind>,
+    /// Whether the last rewind led to data that does not descend from what the sync had followed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unrelated: bool,
 }
 
 impl Followed {
@@ -101,6 +104,8 @@ impl Followed {
             now.origin.as_deref().unwrap_or_default(),
             &ancestors,
         );
+        self.is_unrelated =
+            kinship == Kinship::Unrelated || (kinship == Kinship::Copy && ancestors.is_empty());
         // Some rows are still from before the last rewind.
         if let Some(unfinished) =
             self.rewind.take().filter(|it| it.kinship != Kinship::Earlier && kinship != Kinship::Unrelated)

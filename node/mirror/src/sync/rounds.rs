@@ -202,7 +202,11 @@ impl<'a> Rounds<'a> {
         loop {
             odgm_transport::uptime::pause(MOMENT).await;
             let now = steady_ms();
-            self.pair.queue.borrow_mut().resume(|_, until| until <= now);
+            let is_filled = self.pair.may_site_be_filled();
+            self.pair
+                .queue
+                .borrow_mut()
+                .resume(|pause, until| until <= now || (is_filled && pause == Pause::Extra));
             self.pair.wake.notify_one();
         }
     }
@@ -257,6 +261,12 @@ impl<'a> Rounds<'a> {
                     status.note(format!("keeping {key} and any other key that only one side has, because no client was seen to create or delete it"));
                 }
                 queue.finish(&key, [0; 2], now - began);
+            }
+            Ok(Outcome::Extra) => {
+                if !link.has_left_a_key.replace(true) {
+                    status.note(format!("keeping {key} and any other key that the site lacks, because the site is empty or was replaced by an unrelated one"));
+                }
+                queue.pause(&key, Pause::Extra, u64::MAX);
             }
             Ok(Outcome::Busy) => queue.pause(&key, Pause::Busy, now),
             Ok(Outcome::Expiring) => queue.pause(&key, Pause::Expiring, now + millis(MOMENT)),

@@ -58,6 +58,9 @@ pub struct Report {
     /// The keys whose values at the site the robot may still lack.
     #[serde(skip_serializing_if = "is_default")]
     pub pending: Vec<String>,
+    /// The number of keys that a sync with the direction `down` keeps although the site lacks them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extra: u64,
 }
 
 /// Returns a short name for the revisions of a collection with this incarnation and origin.

@@ -23,6 +23,7 @@ struct Target {
     history: String,
     partition: usize,
     revision: u64,
+    is_absent: bool,
 }
 
 /// The robots that sync the key, each with only the syncs that cover it.
@@ -102,6 +103,7 @@ async fn update_target(
     let page = list.next_page().await?.filter(|page| page.incarnation == identity.meta.incarnation);
     *target = page.map(|page| Target {
         history,
+        is_absent: found.is_none(),
         partition: page.partition.0 as usize,
         // The revision of a delete is unknown, but not beyond that of the partition.
         revision: found.map_or(page.revision, |found| found.revision.min(page.revision)),
@@ -122,6 +124,7 @@ fn compare(mut robots: Vec<Robot>, key: &KeyArgument, target: Option<&Target>) -
             sync.history == target.history
                 && sync.revisions.get(target.partition).is_some_and(|reached| *reached >= target.revision)
                 && !sync.pending.contains(&name)
+                && !(target.is_absent && sync.extra > 0)
         })
     };
     robots.iter_mut().for_each(|robot| robot.syncs.retain(covers));
@@ -166,7 +169,7 @@ mod tests {
     #[test]
     fn a_robot_has_the_value_if_its_sync_has_passed_the_revision() {
         let key: KeyArgument = "twins/all:speed/max".parse().unwrap();
-        let target = Target { history: "h".to_owned(), partition: 1, revision: 7 };
+        let target = Target { history: "h".to_owned(), partition: 1, revision: 7, is_absent: true };
         let [synced, missing, unrelated] = [(1, 0), (0, 1), (0, 0)];
         for (field, value, expected) in [
             ("direction", json!("down"), synced),
@@ -174,6 +177,7 @@ mod tests {
             ("objects", json!(""), synced),
             ("pending", json!(["all:other"]), synced),
             ("pending", json!(["all:speed/max"]), missing),
+            ("extra", json!(1), missing),
             ("revisions", json!([9, 6]), missing),
             ("revisions", json!([]), missing),
             ("history", json!("earlier"), missing),

@@ -34,8 +34,11 @@ impl<C: Clusters> Reconciler<'_, C> {
             return Ok(Err(Outcome::Left));
         }
         let is_follower = self.rules.source() == Some(kept.other());
-        // A key that the source never had may be one that it has lost.
-        let is_new = agreed.base == Base::Absent && !(is_follower && is_written[kept as usize]);
+        let mut is_new = agreed.base == Base::Absent && !(is_follower && is_written[kept as usize]);
+        // A key that the source never had may be one that it has lost. Only a robot gives such a key up.
+        if is_new && is_follower && kept == SyncSide::Local {
+            is_new = !self.clusters.is_site_complete().await?;
+        }
         if is_new && (is_follower || row.agreed.base == Base::Absent || key.entry.is_some()) {
             return undo_if(true);
         } else if !self.clusters.reserve(&key.object) {

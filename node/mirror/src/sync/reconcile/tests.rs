@@ -56,7 +56,8 @@ fn violation(setup: Setup, holds: fn(&World) -> bool) -> Option<(u64, &'static s
         let differs =
             world.clusters.iter().any(|cluster| cluster.contents() != world.clusters[SITE].contents());
         // In one direction, a key that the source has lost stays on the other side.
-        let may_differ = setup.rules.source().is_some() && world.has(Losses);
+        let may_differ = setup.rules.source().is_some()
+            && (world.has(Losses) || world.clusters[SITE].values.is_empty() && world.has(Restore));
         if differs && !may_differ {
             Some((seed, "the clusters differ"))
         } else {
@@ -194,6 +195,13 @@ fn one_direction_never_writes_its_source_and_lists_what_it_reverts() {
             None
         );
     }
+}
+
+#[test]
+fn a_robot_that_only_follows_equals_a_restored_site() {
+    let mut setup = setup(1, Rivals, Rivals, &[Promotion, Restore]);
+    setup.rules.direction = SyncDirection::Down;
+    assert_eq!(violation(setup, never_writes_the_site), None);
 }
 
 #[test]

@@ -74,7 +74,9 @@ impl<'a> Robot<'a> {
         drop(world);
         let is_written = [0, 1].map(|side| changes[side].revision > self.met[side].revision);
         let outcome = reconciler.changed(key, changes, is_written).now_or_never().unwrap()?;
-        self.rebased.extend(matches!(outcome, Outcome::Equal(_) | Outcome::Left).then(|| key.clone()));
+        self.rebased.extend(
+            matches!(outcome, Outcome::Equal(_) | Outcome::Left | Outcome::Extra).then(|| key.clone()),
+        );
         Ok(outcome)
     }
 
@@ -179,6 +181,10 @@ impl Clusters for Robot<'_> {
     fn reserve(&self, _: &ObjectId) -> bool {
         let world = &mut *self.world.borrow_mut();
         world.is_calm || world.random.random_ratio(9, 10)
+    }
+
+    async fn is_site_complete(&self) -> Result<bool, Problem> {
+        self.call(|world| !self.record.borrow()[1].is_unrelated && !world.clusters[SITE].values.is_empty())
     }
 
     fn is_past_retention(&self, _: &ObjectKey, _: u64) -> bool {
