@@ -93,6 +93,9 @@ def test_robots_continue_at_a_new_site(tmp_path: Path, how: str) -> None:
             main.run("backup", backup, "twins", "trips")
             for name in ["twins", "trips"] if how == "standby" else []:
                 main.run("mirror", name, "--to", "site", "--standby", "--once")
+            for _ in range(20):
+                with twins.lock("dock") as lock:
+                    token = lock.token
             local.put("r7:odometer", 2)
             local.delete("r7:done")
             assert onboard.synced("twins", wait=DEADLINE)
@@ -105,6 +108,8 @@ def test_robots_continue_at_a_new_site(tmp_path: Path, how: str) -> None:
                 spare.run("collection", "promote", name)
             if how == "backup":
                 spare.run("restore", backup)
+            with new.collection("twins").lock("dock") as lock:
+                assert lock.token > token
             new.collection("twins").put("r7:goal", 2)
             assert onboard.synced("twins", wait=DEADLINE) and onboard.synced("trips", wait=DEADLINE)
             expected = {"r7:odometer": 2, "r7:done": 1, "r7:goal": 2}

@@ -113,8 +113,10 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
         if let Some(record) = not_released.or(here) {
             let mut limits = host.limits_of(collection);
             limits.is_restoring = collection.is_restoring();
-            limits.is_rewound =
-                collection.rewound || collection.restore.is_some() || collection.is_volatile();
+            limits.is_rewound = collection.rewound
+                || collection.restore.is_some()
+                || collection.is_volatile()
+                || collection.standby.is_some_and(|standby| standby.promotions > 0);
             limits.is_volatile = collection.is_volatile();
             limits.role = collection.role();
             limits.mode = mode;
