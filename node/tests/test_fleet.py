@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import json
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -98,6 +99,29 @@ def test_robots_with_one_name_are_awaited_and_removed_separately(site: Node, tmp
         [shown] = site.run("fleet")
         assert [(it["kind"], it["direction"]) for it in shown["syncs"]] == [("sync", "both"), ("mirror", "up")]
         assert "no robot syncs" in site.run("fleet", "wait", "twins/log:1", code=1)
+
+
+def test_clones_of_one_directory_are_awaited_separately_also_after_restarts(site: Node, tmp_path: Path) -> None:
+    def work(robot: Node) -> None:
+        with running([robot]):
+            robot.set_site(site.endpoint)
+            sync(robot)
+
+    for directory in "ab":
+        (tmp_path / directory).mkdir()
+    first, second = (Node(tmp_path / directory, "twin") for directory in "ab")
+    wait = "fleet", "wait", "twins/all:speed", "--timeout=3s"
+    work(first)
+    shutil.copytree(first.data, second.data)
+    for speed in "12":
+        site.run("put", "twins/all:speed", speed)
+        work(first)
+        if speed == "2":
+            assert "has reached 1 of 2 robots" in site.run(*wait, code=1)
+        work(second)
+        assert len(site.run(*wait)["synced"]) == 2
+        assert site.stop() == 0
+        site.__enter__()
 
 
 def test_reports_and_removals_survive_a_restart(site: Node) -> None:

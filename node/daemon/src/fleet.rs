@@ -3,6 +3,7 @@
 //! The node that serves the system shard answers them from memory. It stores them in that shard in the background,
 //! so that its successor also knows the robots that are offline.
 
+mod clones;
 mod record;
 mod register;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use odgm_shard_client::GridClient;
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::Refusal;
 use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report};
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;
 use uuid::Uuid;
 
@@ -20,6 +20,8 @@ use crate::subset::Subset;
 const SPACING: Duration = Duration::from_secs(1);
 /// The delay after a report that got no reply, and the timeout of the last one.
 const RETRY: Duration = Duration::from_secs(3);
+/// How often a report answers the site's question. Another clone may take the same lineage first.
+const QUESTIONS: usize = 3;
 
 /// Reports why an attempt could not begin, unless that is a mistake in a command, which its user sees.
 pub(crate) async fn report_obstacle(
@@ -77,7 +79,7 @@ impl Reporter<'_> {
         loop {
             let reply = self.send(None, self.site.client.options().deadline).await;
             let interval = match reply {
-                Some(Err(refused)) if !refused.code.retry() => {
+                Some(Err(refused)) if !refused.code.retry() && refused.code != Code::Conflict => {
                     if refusal.replace(refused.code) != Some(refused.code) {
                         self.driver.status.note(format!("`odgm fleet` will not show this robot: {refused}"));
                     }
@@ -91,9 +93,36 @@ impl Reporter<'_> {
         }
     }
 
+    /// After a restart of the robot, the site asks which of the robots with its secret it is.
     async fn send(&self, failure: Option<String>, timeout: Duration) -> Option<Result<(), Refusal>> {
+        let mut report = self.report(failure);
+        let mut reply = self.deliver(&report, timeout).await?;
+        for _ in 0..QUESTIONS {
+            let Some(lineages) = reply.as_ref().err().and_then(|refused| refused.facts.get("lineages"))
+            else {
+                break;
+            };
+            report.follows = Some(self.own_among(serde_json::from_value(lineages.clone()).ok()?).await?);
+            reply = self.deliver(&report, timeout).await?;
+        }
+        Some(reply)
+    }
+
+    /// Returns the first lineage that the robot's directory had, or else an empty text.
+    async fn own_among(&self, lineages: Vec<String>) -> Option<String> {
+        for lineage in lineages {
+            match self.robot.client.identity(&self.robot.name, Some(&lineage)).await {
+                Ok(identity) if !identity.diverged => return Some(lineage),
+                Err(error) if error.code() != Some(Code::InvalidParameter) => return None,
+                _ => {}
+            }
+        }
+        Some(String::new())
+    }
+
+    async fn deliver(&self, report: &Report, timeout: Duration) -> Option<Result<(), Refusal>> {
         let End { client, subset, .. } = self.site;
-        let payload = Some(serde_json::json!(self.report(failure)).to_string().into());
+        let payload = Some(serde_json::json!(report).to_string().into());
         let call = Call { payload, ..Call::new(subset.key_under(client, "@fleet", "")?, timeout) };
         match client.session().call(call).ok()?.next().await? {
             Ok(_) => Some(Ok(())),
@@ -111,6 +140,7 @@ impl Reporter<'_> {
         let secret =
             format!("{} {}", identity.cluster.as_ref().unwrap_or(&identity.meta.incarnation), report.name);
         report.secret = Uuid::new_v5(&Uuid::NAMESPACE_OID, secret.as_bytes()).simple().to_string();
+        report.lineage = self.robot.lineage().unwrap_or_default();
         report.version = env!("CARGO_PKG_VERSION").to_owned();
         report.kind = self.site.side.command().to_owned();
         report.direction = self.direction.to_owned();

@@ -21,6 +21,9 @@ const KEY_CHARS: usize = 2 * NAME_CHARS + 1;
 pub(super) struct Record {
     /// The id of the robot.
     pub(super) robot: String,
+    /// The id that the secret alone gives, if the robot is a clone with another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) image: Option<String>,
     pub(super) collection: String,
     /// Empty for the whole collection.
     pub(super) objects: String,
@@ -56,6 +59,7 @@ impl Record {
         clean(&mut report);
         Ok(Record {
             robot: hash(&secret),
+            image: None,
             collection: collection.to_owned(),
             objects: objects.unwrap_or_default().to_owned(),
             received_unix_ms,
@@ -70,6 +74,11 @@ impl Record {
         format!("{FLEET_OBJECT}/{name}").parse().expect("hex digits are a valid entry name")
     }
 
+    /// Returns the id that all robots with the same secret share.
+    pub(super) fn image(&self) -> &str {
+        self.image.as_ref().unwrap_or(&self.robot)
+    }
+
     /// Returns the stored size.
     pub(super) fn bytes(&self) -> usize {
         serde_json::to_vec(self).map_or(0, |json| json.len())
@@ -81,13 +90,26 @@ impl Record {
             let it = &record.report;
             let state =
                 (record.is_silent, it.lag_ms.is_some(), &it.problem, it.conflicts, it.refused, it.extra);
-            (&it.name, &it.version, &it.direction, &it.history, &it.refused_keys, state)
+            (
+                start_of(&it.lineage),
+                &it.name,
+                &it.version,
+                &it.direction,
+                &it.history,
+                &it.refused_keys,
+                state,
+            )
         });
         own != other
     }
 }
 
-fn hash(text: &str) -> String {
+/// Returns the part of a lineage that identifies one start of a node.
+pub(super) fn start_of(lineage: &str) -> &str {
+    lineage.rsplit('.').next().unwrap_or_default()
+}
+
+pub(super) fn hash(text: &str) -> String {
     let mut digits = format!("{:x}", Sha256::digest(text));
     digits.truncate(DIGITS);
     digits
@@ -96,7 +118,13 @@ fn hash(text: &str) -> String {
 /// Leaves `pending` complete, because a key that is missing there counts as delivered.
 fn clean(report: &mut Report) {
     report.name = one_line(&report.name, NAME_CHARS);
-    for word in [&mut report.version, &mut report.kind, &mut report.direction, &mut report.history] {
+    for word in [
+        &mut report.version,
+        &mut report.kind,
+        &mut report.direction,
+        &mut report.history,
+        &mut report.lineage,
+    ] {
         *word = one_line(word, WORD_CHARS);
     }
     report.problem = report.problem.as_deref().map(|problem| one_line(problem, MAX_PROBLEM_CHARS));

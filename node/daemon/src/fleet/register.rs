@@ -5,7 +5,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use odgm_shard_protocol::protocol::fleet::INTERVAL;
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
+use super::clones::Clones;
 use super::record::Record;
 use crate::reports::fleet::{CONNECTED, Robot, SILENT, SyncStatus, UNKNOWN};
 
@@ -39,6 +40,7 @@ pub(super) struct Register {
     entries: BTreeMap<ObjectKey, Entry>,
     /// The size of all records.
     bytes: usize,
+    clones: Clones,
 }
 
 #[derive(Debug)]
@@ -52,7 +54,10 @@ struct Entry {
 }
 
 impl Register {
-    pub(super) fn load(records: Vec<Record>, now: Duration, unix_ms: u64) -> Self {
+    pub(super) fn load(mut records: Vec<Record>, now: Duration, unix_ms: u64) -> Self {
+        let mut clones = Clones::default();
+        records.sort_by_key(|record| record.received_unix_ms);
+        records.iter().for_each(|record| clones.note(record));
         let entry = |record: Record| {
             let record = Arc::new(record);
             let entry = Entry {
@@ -65,7 +70,7 @@ impl Register {
             (entry.record.key(), entry)
         };
         let entries: BTreeMap<_, _> = records.into_iter().map(entry).collect();
-        Register { bytes: entries.values().map(|entry| entry.bytes).sum(), entries }
+        Register { bytes: entries.values().map(|entry| entry.bytes).sum(), entries, clones }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -73,7 +78,8 @@ impl Register {
     }
 
     /// Adds or replaces the record of a sync, and returns whether the sync is new.
-    pub(super) fn insert(&mut self, record: Record, now: Duration) -> Result<bool, Refusal> {
+    pub(super) fn insert(&mut self, mut record: Record, now: Duration) -> Result<bool, Refusal> {
+        self.clones.identify(&mut record)?;
         let (key, bytes) = (record.key(), record.bytes());
         let earlier = self.entries.get(&key);
         let total = self.bytes - earlier.map_or(0, |entry| entry.bytes) + bytes;
@@ -82,6 +88,7 @@ impl Register {
             return Err(Refusal::new(Code::Quota, message));
         }
         let stored = earlier.and_then(|entry| entry.stored.clone());
+        self.clones.note(&record);
         let entry =
             Entry { record: Arc::new(record), stored, bytes, known_since: now, initial_age: Duration::ZERO };
         self.bytes = total;
@@ -107,6 +114,8 @@ impl Register {
         for key in keys {
             self.bytes -= self.entries.remove(key).map_or(0, |entry| entry.bytes);
         }
+        let listed = BTreeSet::from_iter(self.entries.values().map(|entry| entry.record.robot.as_str()));
+        self.clones.retain(|robot| listed.contains(robot));
     }
 
     /// Returns the records to store. Silence is a change, so the last report of an offline robot gets stored.

@@ -19,6 +19,12 @@ pub struct Report {
     /// Known only to the robot. The site derives the robot's id from it, and neither stores nor shows it.
     #[serde(skip_serializing_if = "is_default")]
     pub secret: String,
+    /// The state of the robot's data directory, by which the site tells the clones of a disk image apart.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lineage: String,
+    /// After a `CONFLICT`: which of its `lineages` that directory had earlier, or an empty text for none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub follows: Option<String>,
     /// The name of the robot's node.
     pub name: String,
     /// The version of the program that runs the sync or the mirror.
