@@ -48,7 +48,7 @@ pub struct Limits {
     pub file_grace: Duration,
     /// Whether the collection is being restored, in which case only the requests of the restore are served.
     pub is_restoring: bool,
-    /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
+    /// Whether revisions have ever gone back or were those of another cluster, so that they cannot serve as fencing tokens.
     pub is_rewound: bool,
     /// See [`CollectionRecord::era`](crate::cluster::CollectionRecord::era).
     pub era: Option<u64>,

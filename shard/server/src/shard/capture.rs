@@ -11,6 +11,7 @@
 //! # Life of a sample
 //! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
 
+mod answering;
 mod backlog;
 pub(super) mod inbox;
 mod known;

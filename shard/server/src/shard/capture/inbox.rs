@@ -14,6 +14,7 @@ use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::answering::Probes;
 use super::backlog::{Backlog, Number};
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
@@ -101,6 +102,7 @@ pub struct CaptureInbox {
     /// Notified when a sample may have to be recovered.
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
+    pub(super) probes: Probes,
     publishers: Mutex<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
@@ -120,6 +122,7 @@ impl CaptureInbox {
             filled: Notify::new(),
             missed: Notify::new(),
             withdrawn: Withdrawn::default(),
+            probes: Probes::default(),
             publishers: Mutex::default(),
             budgets,
             now,

@@ -289,10 +289,15 @@ impl Publishers {
         self.topics.retain(|key, _| is_captured(key));
     }
 
-    /// Returns the publishers of a key that have a token, each with its GID if that is known.
-    pub(super) fn alive(&self, key: &ObjectKey) -> Vec<Option<Gid>> {
-        let all = self.topics.get(key).into_iter().flat_map(|topic| topic.publishers.values());
-        all.filter(|it| it.is_alive).map(|it| it.gid).collect()
+    pub(super) fn has_token(&self, key: &ObjectKey) -> bool {
+        self.topics.get(key).is_some_and(|topic| topic.publishers.values().any(|it| it.is_alive))
+    }
+
+    /// Returns the publishers of the selected keys that have a token, each with its GID if that is known.
+    pub(super) fn alive(&self, is_selected: impl Fn(&ObjectKey) -> bool) -> Vec<(ObjectKey, PublisherId, Option<Gid>)> {
+        let topics = self.topics.iter().filter(|(key, _)| is_selected(key));
+        let all = topics.flat_map(|(key, topic)| topic.publishers.iter().map(move |(id, it)| (key, id, it)));
+        all.filter(|(.., it)| it.is_alive).map(|(key, id, it)| (key.clone(), *id, it.gid)).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage::data::Direction;
-use odgm_transport::KeyExpr;
+use odgm_transport::{KeyExpr, Session};
 use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::inbox::{CaptureInbox, Get};
 use super::wanted::{Wanted, parameter};
-use super::{rmw, series};
+use super::{answering, rmw, series};
 use crate::Error;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -81,6 +81,7 @@ impl<R: Runtime> RequestHandler<R> {
     /// Answers gets after one barrier.
     pub(super) async fn answer_captured(
         self: Arc<Self>,
+        session: Arc<dyn Session>,
         inbox: Arc<CaptureInbox>,
         gets: Vec<Get>,
         stop: CancellationToken,
@@ -119,7 +120,7 @@ impl<R: Runtime> RequestHandler<R> {
             })
             .await;
         }
-        let stream = |get| self.clone().stream_captured(inbox.clone(), get, horizon.clone(), stop.clone());
+        let stream = |get| self.clone().stream_captured(&session, inbox.clone(), get, horizon.clone(), stop.clone());
         join_all(streams.into_iter().map(stream)).await;
     }
 
@@ -145,15 +146,19 @@ impl<R: Runtime> RequestHandler<R> {
 
     async fn stream_captured(
         self: Arc<Self>,
+        session: &Arc<dyn Session>,
         inbox: Arc<CaptureInbox>,
         get: Get,
         horizon: Option<Horizon>,
         stop: CancellationToken,
     ) {
-        let wanted = match contain(|| Wanted::parse(inbox, &get, R::wall_clock())) {
+        let mut wanted = match contain(|| Wanted::parse(inbox, &get, R::wall_clock())) {
             Ok(Ok(wanted)) => wanted,
             Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
         };
+        if wanted.is_for_subscriber {
+            wanted.answering = Box::pin(answering::find::<R>(session, &wanted)).await;
+        }
         let limits = self.limits.borrow().clone();
         let timeout = wanted.timeout.unwrap_or(limits.list_timeout);
         let deadline = R::uptime() + timeout;

@@ -30,7 +30,7 @@ const CONCURRENT_KEYS: usize = 8;
 /// Size in bytes of the replies of one cache, beyond which the oldest are dropped.
 const REPLY_BYTES: usize = 16 << 20;
 /// Enough for the largest value at 1 Mbit/s.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often the samples of withdrawn keys are requested again.
 const WITHDRAWN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after the state could not be read.

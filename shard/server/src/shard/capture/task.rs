@@ -134,7 +134,7 @@ impl<R: Runtime> CaptureTask<R> {
             let gets = self.take_gets(arrived, is_serving);
             if answers && !gets.is_empty() {
                 let answering =
-                    self.handler.clone().answer_captured(self.inbox.clone(), gets, self.stop.clone());
+                    self.handler.clone().answer_captured(self.session.clone(), self.inbox.clone(), gets, self.stop.clone());
                 self.reads.push(R::spawn(answering));
             }
             while let Some(Some(_)) = self.reads.next().now_or_never() {}

@@ -8,6 +8,7 @@ use odgm_shard_protocol::protocol::{Refusal, request};
 use odgm_transport::session::Query;
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::{KeyExpr, intersects, keyexpr};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,9 +35,11 @@ pub(super) struct Wanted {
     pub(super) timeout: Option<Duration>,
     pub(super) is_for_subscriber: bool,
     pub(super) inbox: Arc<CaptureInbox>,
+    /// The result of [`answering::find`](super::answering::find), for a subscriber.
+    pub(super) answering: BTreeMap<ObjectKey, Vec<Option<Gid>>>,
 }
 
-/// The live publishers of a key, which answer a subscriber themselves. It would deliver a second answer too.
+/// The publishers of a key that answer a subscriber themselves.
 pub(super) struct Answering(Vec<Option<Gid>>);
 
 impl Answering {
@@ -88,12 +91,13 @@ impl Wanted {
             timeout: timeout.map(|timeout| timeout.min(MAX_TIMEOUT)),
             is_for_subscriber: *is_for_subscriber,
             inbox,
+            answering: BTreeMap::new(),
         })
     }
 
     /// Returns `None` if the answer of a live publisher replaces all stored samples of a key.
     pub(super) fn answering(&self, name: &str, stored: &ObjectKey) -> Option<Answering> {
-        let alive = if self.is_for_subscriber { self.inbox.publishers().alive(stored) } else { Vec::new() };
+        let alive = self.answering.get(stored).cloned().unwrap_or_default();
         (alive.is_empty() || rmw::accumulates(name)).then_some(Answering(alive))
     }
 

@@ -107,7 +107,7 @@ impl CaptureInbox {
                 let message = "a series also captures this ROS topic and answers its subscribers: publish the message with ROS";
                 return Err(Refusal::new(Code::Unsupported, message));
             }
-            if !self.publishers().alive(key).is_empty() {
+            if self.publishers().has_token(key) {
                 let message = "a publisher of this ROS topic is running, and subscribers would receive its message instead: stop it first";
                 return Err(Refusal::new(Code::Conflict, message));
             }
