@@ -112,7 +112,7 @@ def test_clones_of_one_directory_are_awaited_separately_also_after_restarts(site
     first, second = (Node(tmp_path / directory, "twin") for directory in "ab")
     wait = "fleet", "wait", "twins/all:speed", "--timeout=3s"
     work(first)
-    shutil.copytree(first.data, second.data)
+    shutil.copytree(first.directory / "data", second.directory / "data")
     for speed in "12":
         site.run("put", "twins/all:speed", speed)
         work(first)

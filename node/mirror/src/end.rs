@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use odgm_shard_client::copy::{CopyOptions, Feed, Fence, Loader, Reader, Takeover};
+use odgm_shard_client::copy::{CopyOptions, Feed, Fence, Loader, Reader, Takeover, Window};
 use odgm_shard_client::{
     ClientError, Consistency, GridClient, Identity, Lister, Lock, Page, Place, Selected,
 };
@@ -82,6 +82,17 @@ impl End {
             is_upgraded: self.is_upgraded(),
             ..Terms::default()
         })
+    }
+
+    /// Sets the terms of a mirror from this collection.
+    pub(crate) async fn adopt_terms(&mut self, target: &End, keeps_deleted: bool) -> Result<(), Problem> {
+        self.terms = Terms {
+            source_captures: self.terms_as_target(false).await?.captures,
+            is_robot: !self.subset.is_whole(),
+            source_drops_oldest: self.identity.drop_oldest,
+            ..target.terms_as_target(keeps_deleted).await?
+        };
+        Ok(())
     }
 
     /// Returns whether all nodes run version 0.4 or later, for good.
@@ -200,7 +211,7 @@ impl End {
         }
         let fence =
             Some(Fence { sequence: u128::from_be_bytes(lock.incarnation()) as u64, token: lock.token() });
-        match self.loader(fence).await?.take_over(takeover).await {
+        match self.loader(fence, None).await?.take_over(takeover).await {
             // This partition has not learned of the upgrade yet.
             Err(error) if error.code() == Some(Code::Unsupported) => {
                 Err(self.side.problem(Retry::NewAttempt, &error.to_string()))
@@ -240,10 +251,10 @@ impl End {
         Reader::new(&self.client, &self.name, partition, pattern, options())
     }
 
-    pub(crate) async fn loader(&self, fence: Option<Fence>) -> Result<Loader, Problem> {
+    pub(crate) async fn loader(&self, fence: Option<Fence>, window: Option<Arc<Window>>) -> Result<Loader, Problem> {
         let mut options = options();
         (options.fence, options.per_key) = (fence, !self.subset.is_whole());
-        Loader::new(&self.client, &self.name, options).await.at(self.side)
+        Loader::sharing(&self.client, &self.name, options, window).await.at(self.side)
     }
 }
 

@@ -18,5 +18,6 @@ pub mod status;
 pub mod stored;
 mod subset;
 mod terms;
+mod transfers;
 
 pub use self::subset::id_prefix;

@@ -4,14 +4,17 @@ mod attempt;
 mod check;
 mod compare;
 mod continuity;
+mod dropped;
 mod files;
 mod options;
 mod partition;
 mod pools;
+mod postponed;
 mod prepare;
 mod record;
 mod repair;
 mod standby;
+mod writer;
 
 pub use self::attempt::attempt;
 pub use self::check::{Compared, Named, compare};

@@ -28,11 +28,29 @@ pub(crate) struct Position {
     pub(crate) incarnation: String,
     /// Whether any entry was mirrored since the partition was copied.
     pub(crate) has_entries: bool,
-    /// Whether any object's own value with a deadline was.
+    /// Whether any key with a deadline was, other than a sample.
     pub(crate) has_deadlines: bool,
     /// The commit time of the change before `next`, if it is known. Another history has another time there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<u64>,
+    /// The exceptions: what the target of a subset has rejected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unsent: Vec<Unsent>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unsent {
+    pub(crate) key: String,
+    pub(crate) extent: Extent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Extent {
+    Value,
+    Delete,
+    /// This sample, and all later ones of its series.
+    Samples,
 }
 
 impl Position {
@@ -201,6 +219,13 @@ impl Status {
         inner.puts += (writes.len() - deletes) as u64;
         inner.deletes += deletes as u64;
         self.written.notify_one();
+    }
+
+    /// Records that the target has rejected writes that were counted.
+    pub(crate) fn count_rejected(&self, is_delete: bool) {
+        let inner = &mut *self.lock();
+        let count = if is_delete { &mut inner.deletes } else { &mut inner.puts };
+        *count = count.saturating_sub(1);
     }
 
     /// Records that the series of the target has dropped samples that were counted as puts.

@@ -21,7 +21,6 @@ mod side;
 mod state;
 mod stored_status;
 mod tenure;
-mod transfers;
 mod version;
 
 pub use self::attempt::Job;

@@ -17,6 +17,10 @@ pub(crate) struct Terms {
     pub(crate) source_captures: CapturedNames,
     /// Whether the target applies the retention of its series itself, as it does from format 7 on.
     pub(crate) is_upgraded: bool,
+    /// Whether the source is a robot, whose expiries and retention never delete anything in the target.
+    pub(crate) is_robot: bool,
+    /// Whether the series of the source drops its oldest samples at its size limit.
+    pub(crate) source_drops_oldest: bool,
 }
 
 impl Terms {
@@ -25,11 +29,14 @@ impl Terms {
         Some(unix_ms(series::time_of(key)?) + millis(self.captures.retention(key)?))
     }
 
-    /// Returns whether a sample is past the retention of the source, which does not apply to the target.
+    /// Returns whether the series of the source may have removed a sample by rules that do not apply to the target.
     pub(crate) fn outlives_source(&self, key: &ObjectKey, source_unix_ms: u64) -> bool {
         let until = series::time_of(key)
             .and_then(|time| Some(unix_ms(time) + millis(self.source_captures.retention(key)?)));
-        until.is_some_and(|until| until <= source_unix_ms) && self.deadline(key, 0).is_none()
+        until.is_some_and(|until| match self.is_robot {
+            true => until <= source_unix_ms || self.source_drops_oldest,
+            false => until <= source_unix_ms && self.deadline(key, 0).is_none(),
+        })
     }
 
     /// Returns the deadline that a key is written with, or `None` if the target decides it.

@@ -247,6 +247,12 @@ class Proxy:
         finally:
             self._replies_flow.set()
 
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        with self._lock:
+            return sum(it.fileno() >= 0 for it in self._sockets) // 2
+
     def lead_to(self, node: Listener) -> None:
         """Forwards to another node from now on, as when a name in DNS is moved."""
         self._port = node.port

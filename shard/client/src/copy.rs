@@ -11,13 +11,18 @@ mod follow;
 mod loader;
 mod pace;
 mod reader;
+mod window;
 
 use std::time::Duration;
 
 pub use self::feed::{Fed, Feed};
 pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;
+#[doc(hidden)]
+pub use self::loader::Rejected;
 pub use self::reader::Reader;
+#[doc(hidden)]
+pub use self::window::Window;
 pub use crate::retry::Retry;
 use odgm_shard_protocol::object::Value;
 

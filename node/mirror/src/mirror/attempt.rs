@@ -4,11 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
-use odgm_shard_client::{GridClient, Lock};
+use odgm_shard_client::{ClientError, GridClient, Lock};
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::Partition;
-use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
 use super::compare::DEADLINE_TOLERANCE_MS;
@@ -17,7 +17,7 @@ use super::pools::Pools;
 use super::prepare::{Plan, Prepared, prepare};
 use crate::driver::release;
 use crate::fleet::{Reporter, report_obstacle};
-use crate::problem::{Problem, Retry, Side};
+use crate::problem::{At, Problem, Retry, Side};
 use crate::status::{now_unix_ms, steady_ms};
 
 /// Interval at which each partition is checked for missed changes: while the source changes, and at most.
@@ -44,7 +44,7 @@ fn prepare_and_run<'a>(
     source: &'a GridClient,
     target: &'a GridClient,
     plan: &'a Plan<'a>,
-) -> BoxFuture<'a, Result<(), Problem>> {
+) -> LocalBoxFuture<'a, Result<(), Problem>> {
     Box::pin(async move {
         let target = &if plan.subset.is_whole() { target.clone() } else { target.metered() };
         let prepared = Box::pin(prepare(source, target, plan)).await;
@@ -93,10 +93,10 @@ async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Pro
     let tracks: FuturesUnordered<_> = (0..source.partitions()).map(track).collect();
     let (caught_up, finished) = tokio::sync::oneshot::channel();
     let mirror = async {
-        tracks.try_collect::<()>().await?;
+        let refusals = tracks.try_collect::<Vec<_>>().await?;
         // The receiver lives as long as this future.
         let _ = caught_up.send(());
-        Ok::<_, Problem>(())
+        Ok::<_, Problem>(refusals.into_iter().flatten().next())
     };
     let checkpoints = async {
         let mut finished = finished;
@@ -115,7 +115,9 @@ async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Pro
         ended = confirm_target(prepared) => ended,
         problem = clock_step(plan) => Err(problem),
         never = pace_checks(&checks, plan, [busy, idle]) => match never {},
-        ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
+        ended = futures_util::future::try_join(mirror, checkpoints) => {
+            ended.and_then(|(refusal, ())| refusal.map(ClientError::Refused).map_or(Ok(()), Err).at(Side::Target))
+        }
     };
     if ended.is_err() || plan.driver.stop.is_cancelled() {
         // If this fails, the next attempt repeats the changes since the last checkpoint.

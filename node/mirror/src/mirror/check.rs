@@ -44,8 +44,7 @@ pub async fn compare(
     let subset = Subset::new(&options.target, options.objects.as_deref());
     let mut source = End::find(Side::Source, source, &options.collection, &subset).await?;
     let target = End::find(Side::Target, target, &options.target, &subset).await?;
-    source.terms = target.terms_as_target(options.keep_deleted).await?;
-    source.terms.source_captures = source.terms_as_target(false).await?.captures;
+    source.adopt_terms(&target, options.keep_deleted).await?;
     target.check_is_not(&source)?;
     let mut compared = Compared::default();
     for partition in (0..source.partitions()).map(Partition) {

@@ -9,6 +9,7 @@ use std::hash::Hash;
 use odgm_shard_client::copy::{Reader, Write};
 use odgm_shard_client::{Found, Listed, Lister};
 use odgm_shard_protocol::model::file::Sha256;
+use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition, Partitioner};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -231,7 +232,7 @@ pub(super) enum Difference {
 #[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
 enum Pair {
     Wanted(Listed, Option<Content>),
-    Extra(ObjectKey),
+    Extra(ObjectKey, Content),
 }
 
 /// A comparison in progress.
@@ -241,7 +242,7 @@ pub(super) struct Comparison {
     /// The object whose entries are written even if they are equal, because the target may lose them when its
     /// own value is deleted or expires.
     rewritten: Option<ObjectId>,
-    /// The object that was deleted last, with all its entries.
+    /// The object that was deleted or left to expire last, with all its entries.
     deleted: Option<ObjectId>,
     files: ManifestLast,
     /// The chunks of the last file of the source.
@@ -270,7 +271,7 @@ impl Comparison {
         // The writes of a page are returned before the next page is read, which bounds their size.
         while writes.len() < WRITES && (writes.is_empty() || !self.wanted.needs_page()) {
             let write = match self.next_pair().await? {
-                Some(Pair::Extra(key)) => self.delete(key),
+                Some(Pair::Extra(key, present)) => self.delete(key, present),
                 Some(Pair::Wanted(listed, present)) => {
                     examined(&listed);
                     self.put(listed, present)
@@ -293,7 +294,7 @@ impl Comparison {
                 self.used = used_chunks(found);
             }
             let (key, difference) = match pair {
-                Pair::Extra(key) => (key, Difference::Extra),
+                Pair::Extra(key, _) => (key, Difference::Extra),
                 Pair::Wanted(listed, None) => (listed.key, Difference::Missing),
                 Pair::Wanted(listed, Some(present)) if present.equals(&listed.found) => {
                     (listed.key, Difference::None)
@@ -322,13 +323,20 @@ impl Comparison {
         };
         let wanted = self.wanted.keys.front().map(|listed| &listed.key);
         Ok(match self.present.take_up_to(wanted).await? {
-            Some((key, _)) if Some(&key) != wanted => Some(Pair::Extra(key)),
+            Some((key, present)) if Some(&key) != wanted => Some(Pair::Extra(key, present)),
             present => self.wanted.keys.pop_front().map(|listed| Pair::Wanted(listed, present.map(compared))),
         })
     }
 
-    fn delete(&mut self, key: ObjectKey) -> Option<Write> {
+    fn delete(&mut self, key: ObjectKey, present: Content) -> Option<Write> {
         let terms = &self.wanted.terms;
+        // The clock of a robot may have ended it early.
+        if terms.is_robot && present.expires_unix_ms > 0 && time_of(&key).is_none() {
+            if key.entry.is_none() {
+                self.deleted = Some(key.object);
+            }
+            return None;
+        }
         if terms.keeps_extra
             || terms.outlives_source(&key, now_unix_ms())
             || self.deleted.as_ref() == Some(&key.object)

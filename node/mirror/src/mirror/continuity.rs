@@ -25,22 +25,28 @@ pub(super) enum Break {
 /// Compares both collections with the record of the last mirror.
 pub(super) fn check(record: Option<&Record>, source: &Identity, target: &Identity) -> Result<(), Break> {
     let record = record.ok_or(Break::NotAMirror)?;
+    check_target(record, target).and_then(|()| check_source(record, source))
+}
+
+/// Returns whether the mirror of a subset goes on although [`check`] has refused that, and deletes nothing of what it
+/// finds. Robots have no operator who could confirm that a site has failed over or was restored.
+pub(super) fn follows_failover(record: Option<&Record>, (source, target): (&Identity, &Identity), outlasts_source: bool) -> bool {
+    let is_successor = target.role == CollectionRole::Promoted || !target.ancestors.is_empty();
+    record.map_or(is_successor, |record| {
+        let is_replaced = outlasts_source && record.source.collection == source.meta.collection;
+        (is_successor || record.keeps_deleted || check_target(record, target).is_ok())
+            && (is_replaced || check_source(record, source).is_ok())
+    })
+}
+
+fn check_target(record: &Record, target: &Identity) -> Result<(), Break> {
     if !is_same_history(record.target_origin.as_deref(), &record.target_incarnation, target) {
         Err(Break::TargetReplaced)
     } else if record.target_promotions != target.promotions {
         Err(Break::TargetPromoted)
     } else {
-        check_source(record, source)
+        Ok(())
     }
-}
-
-/// Returns whether the mirror of a subset goes on in a target that [`check`] has refused, and deletes nothing of what it
-/// finds there. Robots have no operator who could confirm that a site has failed over or was restored.
-pub(super) fn follows_failover(record: Option<&Record>, source: &Identity, target: &Identity) -> bool {
-    let is_successor = target.role == CollectionRole::Promoted || !target.ancestors.is_empty();
-    record.map_or(is_successor, |record| {
-        (is_successor || record.keeps_deleted) && check_source(record, source).is_ok()
-    })
 }
 
 /// Returns whether the promotion of a target has ended the mirror of a source.

@@ -3,23 +3,28 @@
 //! A position advances only after the target has acknowledged the writes before it. Repeating changes from an
 //! earlier position leads to the same state, so the stored position may be older than the target.
 
+mod retries;
+
+use std::cell::RefCell;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use odgm_shard_client::copy::{Fed, Loader, Write};
+use odgm_shard_client::copy::{Fed, Write};
 use odgm_shard_client::{Event, Listed};
 use odgm_shard_protocol::object::{ObjectId, Partition};
-use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_state::ntp::unix_ms;
 use tokio::sync::watch;
 
 use super::compare::{Comparison, Present, Reading, Wanted};
 use super::continuity::{Break, NewReplica};
-use super::files;
-use super::pools::Pools;
+use super::pools::{Pool, Pools};
+use super::postponed::Postponed;
 use super::prepare::{Plan, Prepared};
 use super::repair::Repairs;
+use super::writer::Writer;
+use super::{dropped, files};
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::{Position, now_unix_ms, steady_ms, steady_ms_at};
 use crate::subset::visible;
@@ -44,6 +49,7 @@ pub(super) struct Track<'a> {
     pools: &'a Pools,
     checks: watch::Receiver<Checks>,
     repairs: Repairs,
+    postponed: RefCell<Postponed>,
     /// A revision that the source had reached at a [`steady_ms`]. Passing it bounds the lag.
     mark: Option<(u64, u64)>,
     /// Whether the target has all changes from before this attempt.
@@ -68,6 +74,7 @@ impl<'a> Track<'a> {
             pools,
             checks,
             repairs: Repairs::new(&prepared.source),
+            postponed: RefCell::default(),
             mark: None,
             has_caught_up: false,
             copied_at: None,
@@ -75,8 +82,9 @@ impl<'a> Track<'a> {
         }
     }
 
-    /// Returns only with `--once`, or with a problem. An unavailable source partition does not stop the others.
-    pub(super) async fn run(mut self) -> Result<(), Problem> {
+    /// Returns only with `--once`, with the refusal of a key that is left, or with a problem. An unavailable source
+    /// partition does not stop the others.
+    pub(super) async fn run(mut self) -> Result<Option<Refusal>, Problem> {
         while !self.is_finished() {
             let Err(problem) = Box::pin(self.follow_and_copy()).await else { continue };
             if self.plan.driver.once || problem.side == Side::Target || problem.retry != Retry::Always {
@@ -90,7 +98,7 @@ impl<'a> Track<'a> {
             // If the whole source is gone, a new attempt connects again.
             self.prepared.source.check_identity().await?;
         }
-        Ok(())
+        Ok(self.postponed.get_mut().refusal())
     }
 
     fn is_finished(&self) -> bool {
@@ -111,6 +119,8 @@ impl<'a> Track<'a> {
     /// Writes the changes until the partition must be copied again.
     async fn follow(&mut self, mut position: Position) -> Result<(), Problem> {
         let (partition, source) = (self.partition, &self.prepared.source);
+        *self.postponed.get_mut() = Postponed::load(&position.unsent);
+        self.retry(&mut position).await?;
         let mut feed = source.feed(partition, position.place(position.next)).await?;
         feed.check_every(self.checks.borrow_and_update().interval);
         let (mut verified_after, mut is_replaying) = (None, false);
@@ -118,6 +128,10 @@ impl<'a> Track<'a> {
             let fed = tokio::select! {
                 biased;
                 Ok(()) = self.checks.changed() => None,
+                () = retries::await_due(&self.postponed) => {
+                    self.retry(&mut position).await?;
+                    continue;
+                }
                 fed = feed.next() => Some(fed),
             };
             match fed {
@@ -142,7 +156,7 @@ impl<'a> Track<'a> {
                 }
                 Some(Err(error)) if error.code() == Some(Code::Unsupported) => {
                     drop(feed);
-                    return self.await_change(&position).await;
+                    return self.await_change(position).await;
                 }
                 Some(Err(error)) => return Err(Side::Source.failed(error)),
             }
@@ -151,8 +165,9 @@ impl<'a> Track<'a> {
     }
 
     /// Waits until a partition without events has changed, and may be compared again.
-    async fn await_change(&mut self, position: &Position) -> Result<(), Problem> {
+    async fn await_change(&mut self, mut position: Position) -> Result<(), Problem> {
         loop {
+            self.retry(&mut position).await?;
             let asked_ms = steady_ms();
             let page = self.prepared.source.keys(self.partition, 1).next_page().await.at(Side::Source)?;
             if page.is_none_or(|page| {
@@ -176,7 +191,7 @@ impl<'a> Track<'a> {
         self.prepared.source.check_identity().await?;
         let Some(known) = position.time else { return Ok(()) };
         match self.time_before(position).await? {
-            Some(time) if time != known => Err(Break::SourceDiverged.into()),
+            Some(time) if time != known => Err(self.broken(Break::SourceDiverged).await),
             _ => Ok(()),
         }
     }
@@ -195,7 +210,7 @@ impl<'a> Track<'a> {
     async fn verify_view(&self, view: &Wanted, reached: &Position) -> Result<(), Problem> {
         self.verify(reached).await?;
         if view.incarnation == reached.incarnation {
-            return if view.revision + 1 < reached.next { Err(Break::SourceDiverged.into()) } else { Ok(()) };
+            return if view.revision + 1 < reached.next { Err(self.broken(Break::SourceDiverged).await) } else { Ok(()) };
         }
         let Prepared { source, target, .. } = self.prepared;
         if source.terms.keeps_extra {
@@ -207,7 +222,25 @@ impl<'a> Track<'a> {
         let mut replica = NewReplica::default();
         replica.is_alone = source.identity.meta.shards.iter().all(|shard| shard.replicas.len() == 1);
         while keys.next_difference().await?.is_some_and(|(_, difference)| replica.note(difference)) {}
-        Ok(replica.check()?)
+        match replica.check() {
+            Ok(()) => Ok(()),
+            Err(cause) => Err(self.broken(cause).await),
+        }
+    }
+
+    /// Returns the problem that ends the attempt after the source has turned out to lack changes.
+    async fn broken(&self, cause: Break) -> Problem {
+        if !self.plan.outlasts_source() {
+            return cause.into();
+        }
+        self.prepared.store.keep_extra().await;
+        self.plan.status.start(&vec![None; self.prepared.source.partitions() as usize], None);
+        let message = "the collection has lost changes; comparing all keys, and keeping those that only the target has";
+        Side::Source.problem(Retry::NewAttempt, message)
+    }
+
+    async fn write<'b>(&'b self, pool: &Pool, write: impl AsyncFnOnce(&mut Writer<'b>) -> Result<(), Problem>) -> Result<(), Problem> {
+        pool.write((&self.prepared.target, self.plan, &self.postponed), write).await
     }
 
     /// Makes the target equal to a view of the partition.
@@ -254,18 +287,20 @@ impl<'a> Track<'a> {
             false => Present::of_partition(source, target, partition, Reading::Cheapest),
         };
         let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
-        let write = async |loader: &mut Loader| {
+        let write = async |writer: &mut Writer<'_>| {
             let mut examined = |listed: &Listed| {
                 repairs.note_value(&listed.key, &listed.found, &mut position);
                 status.count_compared(partition);
             };
             while let Some(writes) = comparison.next(&mut examined).await? {
                 status.count_writes(&writes);
-                files::write(loader, [source, target], writes).await?;
+                files::write(writer, source, writes).await?;
             }
             Ok(())
         };
-        pools.copying.write((target, self.plan.status), write).await?;
+        self.postponed.take();
+        self.write(&pools.copying, write).await?;
+        position.unsent = self.postponed.get_mut().stored();
         status.finish_copy(partition, position);
         (self.repairs, self.mark, self.copied_at) = (repairs, None, Some(Instant::now()));
         self.synced(asked_ms);
@@ -278,7 +313,7 @@ impl<'a> Track<'a> {
         let head = head.map(|(revision, age)| (revision, steady_ms().saturating_sub(millis(age))));
         let end = status.with(self.partition, |progress| {
             let end = head.map_or(position.next + progress.behind, |(revision, _)| revision + 1).max(next);
-            (progress.behind, progress.problem) = (end.saturating_sub(position.next), None);
+            (progress.behind, progress.problem) = (end.saturating_sub(position.next), self.problem());
             end
         });
         let last = events.last().map(|event| &event.found);
@@ -293,6 +328,10 @@ impl<'a> Track<'a> {
                 && (terms.keeps_deleted
                     || terms.outlives_source(key, found.timestamp.map_or(0, |at| unix_ms(at.time)))))
         });
+        let has_deadlines = position.has_deadlines || events.iter().any(|it| it.found.expires_unix_ms > 0);
+        if terms.is_robot && has_deadlines && events.iter().any(|it| it.deleted) {
+            Box::pin(dropped::remove_expiries(&self.prepared.source, &mut events)).await?;
+        }
         for event in &mut events {
             event.found.expires_unix_ms =
                 terms.deadline(&event.key, event.found.expires_unix_ms).unwrap_or(0);
@@ -303,17 +342,16 @@ impl<'a> Track<'a> {
             events.iter().for_each(|event| self.repairs.note_change(event, position));
             let writes: Vec<Write> = events.into_iter().map(Write::from).collect();
             status.count_writes(&writes);
-            let ends = [&self.prepared.source, &self.prepared.target];
-            let write = async |loader: &mut Loader| files::write(loader, ends, writes).await;
-            self.pools.following.write((&self.prepared.target, status), write).await?;
+            let write = async |writer: &mut Writer<'_>| files::write(writer, &self.prepared.source, writes).await;
+            self.write(&self.pools.following, write).await?;
             let objects = self.repairs.take(now_unix_ms());
             self.repair(objects, &position.incarnation).await?;
         }
-        position.next = next;
-        let committed = committed.map(millis).and_then(steady_ms_at);
+        (position.next, position.unsent) = (next, self.postponed.get_mut().stored());
+        let committed = committed.map(millis).and_then(steady_ms_at).filter(|_| position.unsent.is_empty());
         status.with(self.partition, |progress| {
             (progress.position, progress.behind) = (Some(position.clone()), end - next);
-            progress.synced_ms = progress.synced_ms.max(committed);
+            (progress.synced_ms, progress.problem) = (progress.synced_ms.max(committed), self.problem());
         });
         self.mark = head.filter(|(revision, _)| *revision < next).or(self.mark).or(head);
         if let Some((_, at_ms)) = self.mark.take_if(|(revision, _)| *revision < next) {
@@ -337,14 +375,14 @@ impl<'a> Track<'a> {
         };
         let streams = stream::iter(objects).map(|object| Box::pin(writes_of(object).try_flatten_stream()));
         let mut all = streams.flatten_unordered(REPAIRS);
-        let write = async |loader: &mut Loader| {
+        let write = async |writer: &mut Writer<'_>| {
             while let Some(writes) = all.try_next().await? {
                 self.plan.status.count_writes(&writes);
-                files::write(loader, [source, target], writes).await?;
+                files::write(writer, source, writes).await?;
             }
             Ok(())
         };
-        self.pools.following.write((target, self.plan.status), write).await
+        self.write(&self.pools.following, write).await
     }
 
     fn synced(&mut self, at_ms: u64) {
@@ -352,8 +390,11 @@ impl<'a> Track<'a> {
             self.plan.status.report_due.notify_one();
         }
         self.plan.status.has_advanced.notify_one();
-        self.plan
-            .status
-            .with(self.partition, |progress| (progress.synced_ms, progress.problem) = (Some(at_ms), None));
+        self.plan.status.with(self.partition, |progress| {
+            progress.problem = self.problem();
+            if self.postponed.borrow().is_empty() {
+                progress.synced_ms = Some(at_ms);
+            }
+        });
     }
 }

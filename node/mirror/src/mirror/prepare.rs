@@ -9,6 +9,7 @@ use super::continuity::{self, Break};
 use super::options::Options;
 use super::record::{Origin, Record, Slot, Store};
 use super::standby;
+use super::writer::Link;
 use crate::creation::{create, description_of, exists, for_records};
 use crate::driver::{Driver, release};
 use crate::end::End;
@@ -26,6 +27,7 @@ pub struct Plan<'a> {
     pub(super) subset: Subset,
     /// See [`Origin::address`].
     address: String,
+    pub(super) link: Link,
 }
 
 /// An attempt that may write.
@@ -55,13 +57,19 @@ impl<'a> Plan<'a> {
     pub fn new(source: &str, options: &'a Options, driver: &'a Driver) -> Self {
         let address = format!("{source} from {}", host());
         let subset = Subset::new(&options.target, options.objects.as_deref());
-        Plan { options, status: &driver.status, driver, subset, address }
+        Plan { options, status: &driver.status, driver, subset, address, link: Link::default() }
     }
 
     /// Keeps the nodes of the source informed of the status, also between attempts. Never returns.
     pub async fn attend(&self, source: &GridClient) {
         let subset = Subset::new(&self.options.collection, self.options.objects.as_deref());
         self.driver.attend((source, Side::Source), &subset).await;
+    }
+
+    /// Returns whether the mirror goes on after its source has lost data, and then deletes nothing that it finds. A robot
+    /// has no operator who could confirm a new disk. One that starts a command decides, unless nothing is deleted anyway.
+    pub(super) fn outlasts_source(&self) -> bool {
+        !self.subset.is_whole() && (self.driver.is_configured || self.options.keep_deleted)
     }
 
     /// `--overwrite` concerns only what the target holds at the start of the command.
@@ -124,7 +132,7 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         // A running mirror may have written to an emptied site before it noticed that its record is gone.
         let has_lost_record = record.is_none() && plan.status.has_started();
         !plan.subset.is_whole()
-            && (has_lost_record || continuity::follows_failover(record, &source.identity, &target.identity))
+            && (has_lost_record || continuity::follows_failover(record, (&source.identity, &target.identity), plan.outlasts_source()))
     };
     if target.identity.volatile {
         return refuse(format!(
@@ -211,12 +219,12 @@ async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Pre
     if is_standby {
         captures = standby::copy_captures(&source, &mut target, captures, plan.status).await?;
     }
-    source.terms = target.terms_as_target(plan.options.keep_deleted).await?;
+    source.adopt_terms(&target, plan.options.keep_deleted).await?;
     source.terms.keeps_extra |= keeps_extra;
-    source.terms.source_captures = source.terms_as_target(false).await?.captures;
+    source.terms.is_robot &= !overwrites;
     if keeps_extra && earlier.is_none() {
         plan.status.note(
-            "the target was promoted, restored or emptied; comparing all keys, and keeping those that only it has"
+            "either side was replaced or has lost data; comparing all keys, and keeping those that only the target has"
                 .to_owned(),
         );
     }

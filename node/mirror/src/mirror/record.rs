@@ -26,7 +26,7 @@ pub(super) struct Record {
     pub(super) owns_target: bool,
     #[serde(default)]
     pub(super) keeps_deleted: bool,
-    /// Whether the mirror has continued in a promoted or restored target, whose other objects it leaves alone.
+    /// Whether the mirror has continued after either side was replaced, and leaves the target's other objects alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) keeps_extra: bool,
     /// Whether it began after the target's promotion.
@@ -134,6 +134,11 @@ impl Store {
     pub(super) async fn claim(mut slot: Slot, record: Record) -> Result<Self, Problem> {
         slot.write(&record).await?;
         Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now() })))
+    }
+
+    /// Makes later comparisons leave the keys that only the target has.
+    pub(super) async fn keep_extra(&self) {
+        self.0.lock().await.record.keeps_extra = true;
     }
 
     /// Returns whether a position has changed, or the stored lag is older than `max_age`.

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use odgm_shard_client::{Event, Found};
+use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 
 use super::compare::DEADLINE_TOLERANCE_MS;
@@ -62,11 +63,11 @@ impl Repairs {
 
     /// Notes a value that the target has or is about to get.
     pub(super) fn note_value(&mut self, key: &ObjectKey, found: &Found, position: &mut Position) {
+        position.has_deadlines |= found.expires_unix_ms > 0 && time_of(key).is_none();
         if key.entry.is_some() {
             position.has_entries = true;
             return;
         }
-        position.has_deadlines |= found.expires_unix_ms > 0;
         if position.has_entries && position.has_deadlines && self.deadlines.len() < self.capacity {
             let deadline = if found.expires_unix_ms == 0 { u64::MAX } else { found.expires_unix_ms };
             self.deadlines.insert(key.object.clone(), deadline);

@@ -27,11 +27,11 @@ use super::shortened::Shortened;
 use super::side::SyncSide;
 use super::state::State;
 use super::tenure::Tenure;
-use super::transfers::{TRIES, Transfers};
 use super::version::{Mark, Stamp, Uptime, Version};
 use crate::end::End;
 use crate::problem::{At, Problem, Retry};
 use crate::status::{Status, now_unix_ms, steady_ms};
+use crate::transfers::{TRIES, Transfers};
 
 /// Keys per page of a list, which takes about two seconds at 128 kbit/s.
 pub(super) const PAGE: usize = 200;

@@ -10,7 +10,7 @@ use super::changes::Poll;
 use super::pair::Pair;
 use super::queue::{Change, Pause, UNKNOWN};
 use super::reconcile::Clusters;
-use super::side::SyncSide;
+use super::side::{SyncDirection, SyncSide};
 use crate::problem::Problem;
 use crate::status::{Position, steady_ms};
 
@@ -164,9 +164,9 @@ impl<'a> Positions<'a> {
         });
         let deferred = self.pair.link.deferred.borrow();
         let mut lacking = BTreeMap::<_, Option<u64>>::new();
-        // A key that was only found here may be one that the site lacks, and that is about to be removed.
-        let concerns_site =
-            |change: &Change| change.revisions[SyncSide::Site as usize] > 0 || change.after.is_none();
+        // A robot that only follows is also behind while it has a change of its own.
+        let is_down = self.pair.state.record().direction == SyncDirection::Down;
+        let concerns_site = |change: &Change| is_down || change.revisions[SyncSide::Site as usize] > 0;
         for (key, change, _) in open().filter(|(_, change, _)| concerns_site(change)) {
             let passed = lacking.entry(key).or_default();
             *passed = change.passed.max(*passed);

@@ -1,20 +1,24 @@
 //! Writes many keys in few transactions, with one in flight per partition.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
+use odgm_shard_protocol::model::clock::unix_ms;
+use odgm_shard_protocol::model::series::{MAX_AHEAD_MS, time_of};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::refusal::repartitioning;
 use odgm_shard_protocol::protocol::reply::decode_txn;
-use odgm_shard_protocol::protocol::{Body, Plane, bulk, pack};
+use odgm_shard_protocol::protocol::{Body, Code, Plane, Refusal, bulk, pack};
+use odgm_storage_base::unpoisoned::Unpoisoned;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::batch::Batch;
 use super::pace::Pace;
-use super::{CopyOptions, Takeover, Write};
+use super::window::Admitted;
+use super::{CopyOptions, Takeover, Window, Write};
 use crate::retry::Retry;
 use crate::write::Request;
 use crate::{ClientError, Condition, Edit, GridClient, Put, Result, wire};
@@ -49,6 +53,45 @@ struct Target {
     stored: AtomicU64,
     dropped: AtomicU64,
     in_flight: Semaphore,
+    /// Both are present only after [`Loader::sharing`].
+    window: Option<Arc<Window>>,
+    rejected: Option<Mutex<Vec<Rejected>>>,
+}
+
+/// A write that the target may accept later.
+#[derive(Debug, Clone)]
+pub struct Rejected {
+    /// Its key.
+    pub key: ObjectKey,
+    /// Whether it is a delete.
+    pub is_delete: bool,
+    /// The cause.
+    pub refusal: Refusal,
+    /// For a sample that is ahead of the target's clock: the time until it is accepted.
+    pub early: Option<Duration>,
+}
+
+impl Rejected {
+    /// Returns the error unless it concerns only this key, or its share of the collection.
+    ///
+    /// # Errors
+    /// Returns any other error.
+    pub fn by(error: ClientError, key: ObjectKey, is_delete: bool) -> Result<Self> {
+        match error {
+            ClientError::Refused(refusal) if matches!(refusal.code, Code::TooLarge | Code::Quota | Code::Locked) => {
+                Ok(Rejected { key, is_delete, refusal, early: None })
+            }
+            error => Err(error),
+        }
+    }
+
+    /// Returns a dropped sample if that is ahead of the target's time, NTP64.
+    pub fn if_early(key: ObjectKey, now: u64) -> Option<Self> {
+        let ahead_ms = unix_ms(time_of(&key)?).checked_sub(unix_ms(now))?;
+        let refusal = Refusal::parameter("its time is over a minute ahead of the target's clock");
+        let early = Some(Duration::from_millis(ahead_ms.saturating_sub(MAX_AHEAD_MS)));
+        Some(Rejected { key, is_delete: false, refusal, early })
+    }
 }
 
 /// The writes of one partition.
@@ -67,6 +110,13 @@ impl Loader {
     /// # Errors
     /// As [`GridClient::meta`].
     pub async fn new(client: &GridClient, collection: &CollectionName, options: CopyOptions) -> Result<Self> {
+        Self::sharing(client, collection, options, None).await
+    }
+
+    /// Like [`Loader::new`]. With a window, requests fit the link even if that splits an object, and with
+    /// [`CopyOptions::per_key`] a write that is [`Rejected`] does not fail the others.
+    #[doc(hidden)]
+    pub async fn sharing(client: &GridClient, collection: &CollectionName, options: CopyOptions, window: Option<Arc<Window>>) -> Result<Self> {
         let meta = client.meta(collection).await?;
         let partitions = meta.partitions.max(1);
         let lane = |partition| Lane {
@@ -84,6 +134,8 @@ impl Loader {
             stored: 0.into(),
             dropped: 0.into(),
             in_flight: Semaphore::new(IN_FLIGHT),
+            rejected: window.as_ref().map(|_| Mutex::default()),
+            window,
         };
         Ok(Loader {
             target: Arc::new(target),
@@ -114,6 +166,12 @@ impl Loader {
         self.target.dropped.load(Ordering::Relaxed)
     }
 
+    /// Removes and returns the rejected writes. See [`Loader::sharing`].
+    #[doc(hidden)]
+    pub fn take_rejected(&self) -> Vec<Rejected> {
+        self.target.rejected.as_ref().map(|rejected| std::mem::take(&mut *rejected.lock().unpoisoned())).unwrap_or_default()
+    }
+
     /// Adds writes, whose `expiry_ms` is Unix time. The consecutive writes of one object in a call are applied
     /// atomically, unless they exceed 24 MiB or 14,000 keys, or one follows the delete of the object. A key that
     /// has expired by the time it is sent is deleted. Waits while the partition is behind.
@@ -123,15 +181,18 @@ impl Loader {
     /// for [`CopyOptions::max_outage`].
     pub async fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> Result<()> {
         let (partitions, mut object) = (self.lanes.len() as u32, None);
+        let window = self.target.window.as_deref();
+        let mut max_bytes = window.map_or(usize::MAX, Window::bytes).min(OBJECT_BYTES + BATCH_BYTES);
         for write in writes {
             let lane =
                 &mut self.lanes[self.target.partitioner.partition(&write.key.object, partitions).0 as usize];
             let is_next_object = object.replace(write.key.object.clone()).as_ref() != Some(&write.key.object);
             let (keys, bytes) = (lane.batch.len(), lane.batch.bytes());
             let is_full = keys >= lane.pace.keys() || bytes >= self.batch_bytes;
-            let overflows = keys >= bulk::MAX_WRITES || bytes + write.size() > OBJECT_BYTES + BATCH_BYTES;
+            let overflows = keys >= bulk::MAX_WRITES || bytes + write.size() > max_bytes;
             if (is_next_object && is_full) || overflows || !lane.batch.accepts(&write) {
                 lane.send(&self.target).await?;
+                max_bytes = window.map_or(max_bytes, Window::bytes).min(OBJECT_BYTES + BATCH_BYTES);
             }
             lane.batch.add(write);
         }
@@ -162,8 +223,13 @@ impl Lane {
                 (target.clone(), self.partition, std::mem::take(&mut self.batch));
             self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 let _permit = target.in_flight.acquire().await;
+                let admitted = match &target.window {
+                    Some(window) => Some(window.admit(batch.bytes()).await),
+                    None => None,
+                };
                 let started = Instant::now();
                 target.store_anywhere(partition, &batch).await?;
+                admitted.into_iter().for_each(Admitted::complete);
                 target.stored.fetch_add(batch.len() as u64, Ordering::Relaxed);
                 Ok((batch.len(), started.elapsed()))
             })));
@@ -208,8 +274,17 @@ impl Target {
         let ttl = (expiry_ms > 0).then(|| format!("{expiry_ms}ms"));
         let is_put = value.is_some();
         let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
-        let done = client.edit(&self.collection, &key, edit, Condition::None, None).await?;
-        self.dropped.fetch_add(u64::from(is_put && done.revision == 0), Ordering::Relaxed);
+        let done = client.edit(&self.collection, &key, edit, Condition::None, None).await;
+        let rejected = match (done, &self.rejected) {
+            (Err(error), Some(_)) => Some(Rejected::by(error, key, !is_put)?),
+            (Err(error), None) => return Err(error),
+            (Ok(done), _) if !is_put || done.revision > 0 => return Ok(()),
+            (Ok(done), _) => done.timestamp.and_then(|now| Rejected::if_early(key, now.time)),
+        };
+        match rejected.zip(self.rejected.as_ref()) {
+            Some((rejected, all)) => all.lock().unpoisoned().push(rejected),
+            None => drop(self.dropped.fetch_add(1, Ordering::Relaxed)),
+        }
         Ok(())
     }
 

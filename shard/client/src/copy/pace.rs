@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The number of keys in the first request, which must also succeed on a slow link or under a low write rate.
 const FIRST_KEYS: usize = 16;
 /// Requests grow while they take less than this, and shrink when they take twice as long.
-const TARGET: Duration = Duration::from_millis(750);
+pub(super) const TARGET: Duration = Duration::from_millis(750);
 
 /// The size of the next request.
 #[derive(Debug, Clone, Copy)]

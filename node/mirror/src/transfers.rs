@@ -27,7 +27,7 @@ const LONG_TRANSFERS: usize = 2;
 /// The largest value that a node can store.
 const MAX_VALUE_BYTES: usize = 64 << 20;
 /// Number of tries if the node drops a delta, as it does when another replica begins to serve.
-pub(super) const TRIES: usize = 4;
+pub(crate) const TRIES: usize = 4;
 
 /// One direction of the link.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Way {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Transfers {
+pub(crate) struct Transfers {
     up: Way,
     down: Way,
     /// What has arrived of unfinished downloads.
@@ -86,8 +86,13 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
+    /// Returns the size of a part of an upload.
+    pub(crate) fn part_bytes(&self) -> usize {
+        self.up.part.get()
+    }
+
     /// Reads a key in one request.
-    pub(super) async fn read_whole(end: &End, key: &ObjectKey) -> Result<(Comparison, Option<Value>)> {
+    pub(crate) async fn read_whole(end: &End, key: &ObjectKey) -> Result<(Comparison, Option<Value>)> {
         let found = compare(end, key, Signature::default(), u32::MAX as usize).await?;
         let value =
             (found.revision > 0).then(|| delta::apply(&found.first, &[], usize::MAX).ok_or_else(malformed));
@@ -95,7 +100,7 @@ impl Transfers {
     }
 
     /// Reads what differs from `base`. Calls `is_long` if that takes several requests.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         end: &End,
         key: &ObjectKey,
@@ -153,7 +158,7 @@ impl Transfers {
     }
 
     /// Returns the transfer and the payload of a put that replaces `base`, or `None` if a plain put is as good.
-    pub(super) async fn prepare_put(
+    pub(crate) async fn prepare_put(
         &self,
         end: &End,
         key: &ObjectKey,

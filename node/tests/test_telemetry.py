@@ -1,0 +1,132 @@
+"""The mirrors of a robot, which no operator attends: slow links, new disks, wrong clocks and refused values."""
+
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import odgm
+import pytest
+from nodes import DEADLINE, Node, Proxy, until
+from test_sync_in_the_field import WRONG_CLOCK, contents, started
+
+
+def robot_of(directory: Path, endpoint: str, name: str, keep_deleted=False, **description) -> Node:
+    robot = Node(directory, "robot")
+    robot.config["collections"] = [{"name": name, "partitions": 1, **description}]
+    robot.config["mirror"] = [{"collection": name, "objects": "r7", "connect": [endpoint], "keep_deleted": keep_deleted}]
+    return robot
+
+
+def set_clock(robot: Node, directory: Path, ahead: int) -> None:
+    library = directory / "clock.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=WRONG_CLOCK, text=True, check=True)
+    robot.environment = {"LD_PRELOAD": str(library), "SECONDS_AHEAD": str(ahead)}
+
+
+def problems(robot: Node) -> str:
+    return " ".join(it["message"] for it in robot.run("status")["problems"])
+
+
+def test_a_file_crosses_a_slow_link_once_despite_a_cut(tmp_path: Path, proxy: Proxy, things: odgm.Collection) -> None:
+    (bag := tmp_path / "bag").write_bytes(os.urandom(size := 1_500_000))
+    robot = robot_of(tmp_path, proxy.endpoint, things.name)
+    robot.config["mirror"][0]["timeout"] = "3s"
+    with started(robot) as onboard:
+        assert onboard.synced(things.name, wait=DEADLINE)
+        proxy.request_bytes, proxy.request_bytes_per_second = 0, 125_000
+        robot.run("file", "put", f"{things.name}/r7:bag", str(bag))
+        until(lambda: proxy.request_bytes > size / 2)
+        with proxy.cut():
+            onboard.collection(things.name).put("r7:note", 1)
+        assert onboard.synced(things.name, wait=2 * DEADLINE) and things.get("r7:note")
+    things.get_file("r7:bag", tmp_path / "copy")
+    assert (tmp_path / "copy").read_bytes() == bag.read_bytes() and proxy.request_bytes < size * 1.5
+
+
+@pytest.mark.parametrize("disk", ["new", "earlier"])
+def test_a_mirror_goes_on_with_another_disk_and_deletes_nothing(tmp_path, node, things, disk) -> None:
+    robot = robot_of(tmp_path, node.endpoint, things.name)
+    data, image = robot.directory / "data", tmp_path / "image"
+    for boot in range(3):
+        with started(robot) as onboard:
+            onboard.collection(things.name).put(f"r7:{boot}", boot)
+            assert onboard.synced(things.name, wait=DEADLINE) and robot.stop() == 0
+        if boot == 0:
+            shutil.copytree(data, image)
+        elif boot == 1:
+            shutil.rmtree(data)
+            if disk == "earlier":
+                shutil.copytree(image, data)
+    assert contents(things) == {"r7:0": 0, "r7:1": 1, "r7:2": 2}
+
+
+def test_early_samples_arrive_when_the_site_accepts_them(tmp_path: Path, node: Node, grid: odgm.Grid, name: str) -> None:
+    capture = [{"keys": f"{name}/*", "series": "1d"}]
+    series, robot = grid.create_collection(name, capture=capture), robot_of(tmp_path, node.endpoint, name, capture=capture)
+    set_clock(robot, tmp_path, 72)
+    with started(robot) as onboard:
+        until(lambda: onboard.synced(name))
+        for level in range(40):
+            onboard.collection(name).put(f"{name}/r7", level)
+        until(lambda: "ahead of the target's clock" in problems(robot))
+        assert robot.stop() == 0
+    with started(robot) as onboard:
+        assert onboard.synced(name, wait=DEADLINE)
+        assert [sample.json() for sample in series.list("r7/*")] == list(range(40))
+        until(lambda: not problems(robot))
+
+
+def test_a_refused_value_waits_and_blocks_no_other(tmp_path: Path, node: Node, grid: odgm.Grid, name: str) -> None:
+    site, robot = grid.create_collection(name, limits={"value_bytes": 1000}), robot_of(tmp_path, node.endpoint, name)
+    with started(robot) as onboard:
+        local = onboard.collection(name)
+        local.put_many({"r7:a": "a" * 2000, "r7:b": "b" * 200_000, "r7:c": 1})
+        until(lambda: site.get("r7:c") and "r7:a is not mirrored yet" in problems(robot))
+        assert not onboard.synced(name, wait=1)
+        local.put("r7:a", "short")
+        grid.admin(f"collections/{name}", "update", {"limits": {"value_bytes": 300_000}})
+        assert onboard.synced(name, wait=DEADLINE)
+    assert [item.text for item in site.list()] == ["short", "b" * 200_000, "1"]
+
+
+def test_what_the_clock_of_a_robot_ends_early_stays_at_the_site(tmp_path, node, things) -> None:
+    robot, kept = robot_of(tmp_path, node.endpoint, things.name), {"r7:job": 1, "r7:job/step": 2, "r7:b/note": 3}
+    with started(robot) as onboard:
+        local = onboard.collection(things.name)
+        for key, value in (kept | {"r7:done": 4}).items():
+            local.put(key, value, ttl=None if key == "r7:job/step" else 3600)
+        assert onboard.synced(things.name, wait=DEADLINE)
+        local.delete("r7:done")
+        assert onboard.synced(things.name, wait=DEADLINE) and robot.stop() == 0
+    set_clock(robot, tmp_path, 86_400)
+    with started(robot) as onboard:
+        until(lambda: sum(event.deleted for event in onboard.collection(things.name).history("**")) == 4)
+        assert onboard.synced(things.name, wait=DEADLINE)
+    assert contents(things) == kept
+
+
+def test_samples_that_a_robot_drops_for_space_stay_at_the_site(tmp_path, node, grid, name) -> None:
+    capture = {"keys": f"{name}/*", "series": "1d"}
+    series = grid.create_collection(name, capture=[capture])
+    robot = robot_of(tmp_path, node.endpoint, name, capture=[capture | {"drop_oldest": True}], limits={"bytes": 20_000})
+    with started(robot) as onboard:
+        local = onboard.collection(name)
+        assert onboard.synced(name, wait=DEADLINE)
+        local.upload(f"{name}/r7", [(time.time() - 600 + number, "x" * 500) for number in range(100)])
+        until(lambda: local.count("r7/*") < 50)
+        assert onboard.synced(name, wait=DEADLINE)
+    assert series.count("r7/*") == 100
+
+
+def test_syncs_and_mirrors_share_one_connection_also_after_an_outage(tmp_path, proxy, things) -> None:
+    robot = robot_of(tmp_path, proxy.endpoint, things.name)
+    robot.config["sync"] = [{"collection": things.name, "objects": it, "connect": [proxy.endpoint]} for it in "ab"]
+    with started(robot) as onboard:
+        for turn in range(2):
+            with proxy.cut():
+                onboard.collection(things.name).put_many(dict.fromkeys(["a", "b", "r7"], turn))
+            assert onboard.synced(things.name, wait=DEADLINE)
+            assert contents(things) == dict.fromkeys(["a", "b", "r7"], turn)
+            until(lambda: proxy.connections == 1)
