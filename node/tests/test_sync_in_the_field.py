@@ -144,8 +144,8 @@ def test_a_restore_after_the_robots_have_refilled_the_site(tmp_path: Path) -> No
             refilled = [new.create_collection(name, partitions=1) for name in ("twins", "trips")]
             until(lambda: list(map(contents, refilled)) == [contents(local), contents(trips)])
             assert onboard.synced("twins", wait=DEADLINE)
-            new.delete_collection("twins")
-            empty.run("restore", backup)
+            assert "--replace" in empty.run("restore", backup, code=1)
+            empty.run("restore", backup, "--replace")
             assert onboard.synced("twins", wait=DEADLINE)
             assert contents(local) == contents(refilled[0]) == {"r7:limit": 2, "r7:odometer": 2}
 

@@ -42,8 +42,12 @@ pub struct Restore {
     /// The number of partitions of each restored collection. By default as in the backup.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS)))]
     pub partitions: Option<u32>,
+    /// Delete the collections that have objects, such as those that robots have begun to refill, once the backup is
+    /// verified.
+    #[arg(long)]
+    pub replace: bool,
     /// Only verify the backup and show its contents. Needs no cluster.
-    #[arg(long, conflicts_with_all = ["only", "name", "partitions"])]
+    #[arg(long, conflicts_with_all = ["only", "name", "partitions", "replace"])]
     pub check: bool,
     /// Decrypt the backup with the age private keys in this file. May be repeated.
     #[arg(long, value_name = "FILE")]

@@ -32,6 +32,8 @@ pub(super) enum State {
     Absent,
     /// It exists without objects, for example because the configuration lists it.
     Empty,
+    /// It has other objects, and is deleted first.
+    Replaced,
     /// An earlier restore from the same backup was interrupted.
     Closed,
     /// It was restored from the same backup, and has not been emptied since.
@@ -46,6 +48,8 @@ pub(super) struct Target {
     pub(super) description: Settings,
     /// Whether the user chose the number of partitions.
     has_chosen_partitions: bool,
+    /// Whether its objects may be deleted.
+    pub(super) replaces: bool,
     /// The id of the restore in the collection's record.
     id: String,
 }
@@ -84,7 +88,7 @@ impl Target {
             let name = description.validate().map_err(Failure::Usage)?;
             let (id, has_chosen_partitions) =
                 (format!("{}-{source}", header.id), arguments.partitions.is_some());
-            Ok(Target { name, source, description, has_chosen_partitions, id })
+            Ok(Target { name, source, description, has_chosen_partitions, replaces: arguments.replace, id })
         };
         selected.into_iter().map(target).collect()
     }
@@ -103,6 +107,9 @@ impl Target {
         let has_objects = !is_closed && self.has_objects(client, CopyOptions::default()).await?;
         if is_ours && !is_closed && (has_objects || tally_of(&backup.sections, &self.source).keys == 0) {
             return Ok(State::Complete);
+        } else if has_objects && self.replaces {
+            self.description.partitions = wanted_partitions;
+            return Ok(State::Replaced);
         }
         let spec = &self.description;
         if existing["replication"] != spec.replication {
@@ -135,6 +142,10 @@ impl Target {
 
     /// Closes the collection to clients, and creates it if necessary.
     pub(super) async fn close(&self, client: &GridClient, state: State) -> Result<(), Failure> {
+        if state == State::Replaced {
+            client.admin(&self.path(), Some("delete"), &[], None).await?;
+            output::say(&format!("deleted collection {}", self.name));
+        }
         if state != State::Closed {
             // Limits apply to clients, from `open` on. Older nodes would apply them to the restore too.
             let description = self.description.without(&["limits"]);
@@ -262,7 +273,7 @@ impl Target {
 
     pub(super) fn exists(&self, how: &str) -> Failure {
         let message =
-            format!("collection {} exists {how}; delete it, or restore with --only and --as", self.name);
+            format!("collection {} exists {how}; delete it, or restore with --only and --as, or with --replace if it has objects", self.name);
         ClientError::Refused(Refusal::new(Code::Exists, message)).into()
     }
 }
