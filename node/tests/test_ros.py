@@ -126,6 +126,17 @@ def test_topics_outlive_publishers_with_any_id(robot: list[str], node: Node) -> 
     assert not problems(node)
 
 
+def test_a_token_without_an_answering_cache_hides_no_map(robot: list[str], node: Node) -> None:
+    with Ros(robot) as ros:
+        store(node, ros, "latched/map", "floor")
+    with Ros(robot) as gone, Ros(robot) as late:
+        until(lambda: late("history", "latched/map") == ["floor"])
+        gone("observe", "latched/map")
+        gone("announce", "latched/map")
+        until(lambda: gone("was_asked", "latched/map"))
+        assert late("history", "latched/map") == ["floor"]
+
+
 def test_a_capturing_peer_of_a_router_is_a_problem(robot: list[str], tmp_path: Path) -> None:
     with running(joined([Node(tmp_path)], "peer")) as [node]:
         until(lambda: "Set zenoh.mode to router" in problems(node))

@@ -66,6 +66,11 @@ class RosNode:
         attachment = struct.pack("<qqB", self.sequence, time.time_ns(), 16) + self.gid
         self.publishers[topic].put(serialize(text.ljust(size)), attachment=attachment)
 
+    def announce(self, topic: str) -> None:
+        """Declares the token of a publisher that has no cache, as zenoh can keep after its process has gone."""
+        token = f"{key_of(topic)}/@adv/pub/{self.session.zid()}/99/_"
+        self.token = self.session.liveliness().declare_token(token)
+
     def observe(self, topic: str) -> None:
         """Notes whether the cache of this process is queried from now on."""
         cache = f"{key_of(topic)}/@adv/pub/{self.session.zid()}/**"
