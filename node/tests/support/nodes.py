@@ -207,6 +207,7 @@ class Proxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"tcp/127.0.0.1:{self._listener.getsockname()[1]}"
         self._sockets: list[socket.socket] = []
+        self._clients: set[socket.socket] = set()
         self._lock = threading.Lock()
         self._is_cut = False
         self._flows = threading.Event()
@@ -249,9 +250,8 @@ class Proxy:
 
     @property
     def connections(self) -> int:
-        """The number of open connections."""
-        with self._lock:
-            return sum(it.fileno() >= 0 for it in self._sockets) // 2
+        """The number of connections that their clients have not closed."""
+        return len(self._clients)
 
     def lead_to(self, node: Listener) -> None:
         """Forwards to another node from now on, as when a name in DNS is moved."""
@@ -282,6 +282,7 @@ class Proxy:
                         node.close()
                         continue
                     self._sockets += client, node
+                    self._clients.add(client)
                 for direction in (client, node, False), (node, client, True):
                     threading.Thread(
                         target=self._copy, args=direction, daemon=True
@@ -310,3 +311,4 @@ class Proxy:
                     time.sleep(len(data) / self.request_bytes_per_second)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
+        self._clients.discard(source)
