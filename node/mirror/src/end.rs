@@ -251,7 +251,11 @@ impl End {
         Reader::new(&self.client, &self.name, partition, pattern, options())
     }
 
-    pub(crate) async fn loader(&self, fence: Option<Fence>, window: Option<Arc<Window>>) -> Result<Loader, Problem> {
+    pub(crate) async fn loader(
+        &self,
+        fence: Option<Fence>,
+        window: Option<Arc<Window>>,
+    ) -> Result<Loader, Problem> {
         let mut options = options();
         (options.fence, options.per_key) = (fence, !self.subset.is_whole());
         Loader::sharing(&self.client, &self.name, options, window).await.at(self.side)

@@ -78,7 +78,9 @@ async fn restore(
     }
     // Clients may already use the collections that an interrupted restore has opened.
     let is_continued = outcomes.iter().any(|outcome| outcome.state == State::Closed);
-    for Outcome { target, state, .. } in outcomes.iter_mut().filter(|outcome| outcome.state == State::Complete) {
+    for Outcome { target, state, .. } in
+        outcomes.iter_mut().filter(|outcome| outcome.state == State::Complete)
+    {
         if !is_continued && !fill::is_unchanged(client, backup, target).await? {
             if !target.replaces {
                 return Err(target.exists("and has changed since it was restored from this backup"));

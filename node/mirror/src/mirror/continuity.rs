@@ -30,7 +30,11 @@ pub(super) fn check(record: Option<&Record>, source: &Identity, target: &Identit
 
 /// Returns whether the mirror of a subset goes on although [`check`] has refused that, and deletes nothing of what it
 /// finds. Robots have no operator who could confirm that a site has failed over or was restored.
-pub(super) fn follows_failover(record: Option<&Record>, (source, target): (&Identity, &Identity), outlasts_source: bool) -> bool {
+pub(super) fn follows_failover(
+    record: Option<&Record>,
+    (source, target): (&Identity, &Identity),
+    outlasts_source: bool,
+) -> bool {
     let is_successor = target.role == CollectionRole::Promoted || !target.ancestors.is_empty();
     record.map_or(is_successor, |record| {
         let is_replaced = outlasts_source && record.source.collection == source.meta.collection;

@@ -30,7 +30,9 @@ pub(super) async fn remove_expiries(source: &End, events: &mut Vec<Event>) -> Re
             kept.push(event);
         } else if event.key.entry.is_none() {
             // The entries of an object expire just before its own value, in the same command.
-            let is_its_entry = |it: &mut Event| it.deleted && it.key.object == event.key.object && committed_ms(it) >= deadline;
+            let is_its_entry = |it: &mut Event| {
+                it.deleted && it.key.object == event.key.object && committed_ms(it) >= deadline
+            };
             while kept.pop_if(is_its_entry).is_some() {}
         }
     }

@@ -75,7 +75,12 @@ pub(super) fn is_unused(key: &ObjectKey, used: &BTreeSet<Sha256>) -> bool {
 
 /// Copies the chunks that the target lacks. Returns false if the source has removed this version, in which case the
 /// change that replaced it follows, or if the file is postponed.
-async fn complete(writer: &mut Writer<'_>, source: &End, own: &ObjectKey, manifest: &Manifest) -> Result<bool, Problem> {
+async fn complete(
+    writer: &mut Writer<'_>,
+    source: &End,
+    own: &ObjectKey,
+    manifest: &Manifest,
+) -> Result<bool, Problem> {
     let target = writer.target;
     writer.refused_chunk = None;
     for hash in target.client.missing_chunks(&target.name, &own.object, manifest).await.at(Side::Target)? {

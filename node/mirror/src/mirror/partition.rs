@@ -210,7 +210,11 @@ impl<'a> Track<'a> {
     async fn verify_view(&self, view: &Wanted, reached: &Position) -> Result<(), Problem> {
         self.verify(reached).await?;
         if view.incarnation == reached.incarnation {
-            return if view.revision + 1 < reached.next { Err(self.broken(Break::SourceDiverged).await) } else { Ok(()) };
+            return if view.revision + 1 < reached.next {
+                Err(self.broken(Break::SourceDiverged).await)
+            } else {
+                Ok(())
+            };
         }
         let Prepared { source, target, .. } = self.prepared;
         if source.terms.keeps_extra {
@@ -235,11 +239,16 @@ impl<'a> Track<'a> {
         }
         self.prepared.store.keep_extra().await;
         self.plan.status.start(&vec![None; self.prepared.source.partitions() as usize], None);
-        let message = "the collection has lost changes; comparing all keys, and keeping those that only the target has";
+        let message =
+            "the collection has lost changes; comparing all keys, and keeping those that only the target has";
         Side::Source.problem(Retry::NewAttempt, message)
     }
 
-    async fn write<'b>(&'b self, pool: &Pool, write: impl AsyncFnOnce(&mut Writer<'b>) -> Result<(), Problem>) -> Result<(), Problem> {
+    async fn write<'b>(
+        &'b self,
+        pool: &Pool,
+        write: impl AsyncFnOnce(&mut Writer<'b>) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
         pool.write((&self.prepared.target, self.plan, &self.postponed), write).await
     }
 
@@ -342,7 +351,8 @@ impl<'a> Track<'a> {
             events.iter().for_each(|event| self.repairs.note_change(event, position));
             let writes: Vec<Write> = events.into_iter().map(Write::from).collect();
             status.count_writes(&writes);
-            let write = async |writer: &mut Writer<'_>| files::write(writer, &self.prepared.source, writes).await;
+            let write =
+                async |writer: &mut Writer<'_>| files::write(writer, &self.prepared.source, writes).await;
             self.write(&self.pools.following, write).await?;
             let objects = self.repairs.take(now_unix_ms());
             self.repair(objects, &position.incarnation).await?;

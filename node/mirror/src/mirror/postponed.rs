@@ -67,8 +67,13 @@ impl Postponed {
     }
 
     /// Returns the refusal if no further item fits.
-    pub(super) fn add(&mut self, Rejected { key, is_delete, refusal, early }: Rejected, now_ms: u64) -> Result<(), Refusal> {
-        let is_run = time_of(&key).is_some() && !is_delete && (early.is_some() || refusal.code == Code::Quota);
+    pub(super) fn add(
+        &mut self,
+        Rejected { key, is_delete, refusal, early }: Rejected,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        let is_run =
+            time_of(&key).is_some() && !is_delete && (early.is_some() || refusal.code == Code::Quota);
         let extent = match (is_run, is_delete) {
             (true, _) => Extent::Samples,
             (_, true) => Extent::Delete,
@@ -86,7 +91,9 @@ impl Postponed {
     }
 
     fn insert(&mut self, key: ObjectKey, item: Item) {
-        if item.extent == Extent::Samples && let Some(later) = self.series.insert(key.object.clone(), key.clone()) {
+        if item.extent == Extent::Samples
+            && let Some(later) = self.series.insert(key.object.clone(), key.clone())
+        {
             self.items.remove(&later);
         }
         self.items.insert(key, item);
@@ -112,16 +119,19 @@ impl Postponed {
 
     /// Lengthens the delay of a key that was refused again.
     pub(super) fn retried(&mut self, key: &ObjectKey, earlier: &Item, now_ms: u64) {
-        let is_refused = |item: &&mut Item| item.refusal.as_ref().is_some_and(|it| it.code != Code::InvalidParameter);
+        let is_refused =
+            |item: &&mut Item| item.refusal.as_ref().is_some_and(|it| it.code != Code::InvalidParameter);
         if let Some(item) = self.items.get_mut(key).filter(is_refused) {
             item.repeats = earlier.repeats.saturating_add(1);
-            item.due_ms = now_ms + millis(DELAYS.0.saturating_mul(2_u32.saturating_pow(item.repeats)).min(DELAYS.1));
+            item.due_ms =
+                now_ms + millis(DELAYS.0.saturating_mul(2_u32.saturating_pow(item.repeats)).min(DELAYS.1));
         }
     }
 
     /// Returns the first refusal, with its key in the message.
     pub(super) fn refusal(&self) -> Option<Refusal> {
-        let (key, mut refusal) = self.items.iter().find_map(|(key, item)| Some((key, item.refusal.clone()?)))?;
+        let (key, mut refusal) =
+            self.items.iter().find_map(|(key, item)| Some((key, item.refusal.clone()?)))?;
         refusal.message = format!("{key} is not mirrored yet: {}", refusal.message);
         Some(refusal)
     }
@@ -139,7 +149,10 @@ mod tests {
     use super::*;
 
     fn sample(series: u64, time: u64) -> ObjectKey {
-        ObjectKey { object: format!("s{series}").parse::<ObjectKey>().unwrap().object, entry: Some(name(time)) }
+        ObjectKey {
+            object: format!("s{series}").parse::<ObjectKey>().unwrap().object,
+            entry: Some(name(time)),
+        }
     }
 
     #[test]
@@ -150,13 +163,23 @@ mod tests {
             let (mut postponed, mut ahead) = (Postponed::default(), 0);
             for second in 1..2000 {
                 let mut send = |postponed: &mut Postponed, key: &ObjectKey| {
-                    if !postponed.admit(&Write { key: key.clone(), value: Some(Value::default()), expiry_ms: 0 }) {
+                    if !postponed.admit(&Write {
+                        key: key.clone(),
+                        value: Some(Value::default()),
+                        expiry_ms: 0,
+                    }) {
                         return;
                     }
-                    let Some(early) = time_of(key).unwrap().checked_sub(second).map(Duration::from_secs) else {
+                    let Some(early) = time_of(key).unwrap().checked_sub(second).map(Duration::from_secs)
+                    else {
                         return drop(target.insert(key.clone()));
                     };
-                    let rejected = Rejected { key: key.clone(), is_delete: false, refusal: Refusal::parameter(""), early: Some(early) };
+                    let rejected = Rejected {
+                        key: key.clone(),
+                        is_delete: false,
+                        refusal: Refusal::parameter(""),
+                        early: Some(early),
+                    };
                     postponed.add(rejected, second * 1000).unwrap();
                 };
                 match random.random_range(0..20) {
@@ -170,7 +193,10 @@ mod tests {
                     }
                 }
                 while let Some((first, item)) = postponed.take_due(second * 1000) {
-                    source.range(&first..).filter(|key| key.object == first.object).for_each(|key| send(&mut postponed, key));
+                    source
+                        .range(&first..)
+                        .filter(|key| key.object == first.object)
+                        .for_each(|key| send(&mut postponed, key));
                     postponed.retried(&first, &item, second * 1000);
                 }
                 assert!(postponed.stored().len() <= 3, "seed {seed}");

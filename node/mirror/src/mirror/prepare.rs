@@ -132,7 +132,12 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         // A running mirror may have written to an emptied site before it noticed that its record is gone.
         let has_lost_record = record.is_none() && plan.status.has_started();
         !plan.subset.is_whole()
-            && (has_lost_record || continuity::follows_failover(record, (&source.identity, &target.identity), plan.outlasts_source()))
+            && (has_lost_record
+                || continuity::follows_failover(
+                    record,
+                    (&source.identity, &target.identity),
+                    plan.outlasts_source(),
+                ))
     };
     if target.identity.volatile {
         return refuse(format!(

@@ -95,16 +95,29 @@ impl Writer<'_> {
         self.loader.write([write]).await.at(Side::Target)
     }
 
-    async fn try_transfer(&self, key: &ObjectKey, value: &Value, expiry_ms: u64) -> Result<Transferred, ClientError> {
+    async fn try_transfer(
+        &self,
+        key: &ObjectKey,
+        value: &Value,
+        expiry_ms: u64,
+    ) -> Result<Transferred, ClientError> {
         let End { client, name, identity, .. } = self.target;
-        let Some((transfer, delta)) = self.link.transfers.prepare_put(self.target, key, (value, &[]), || ()).await? else {
+        let Some((transfer, delta)) =
+            self.link.transfers.prepare_put(self.target, key, (value, &[]), || ()).await?
+        else {
             return Ok(Transferred::Unsplit);
         };
         let ttl = (expiry_ms > 0).then(|| format!("{}ms", expiry_ms.saturating_sub(now_unix_ms()).max(1)));
         let put = (Edit::Put(Put { ttl, ..Put::value(delta) }), &Condition::None);
         let collection = (name, hex_16(&identity.meta.incarnation).unwrap_or_default());
-        let done = client.edit_by(Some(transfer), collection, key, put, &Uuid::new_v4().simple().to_string()).await?;
-        Ok(if done.revision > 0 { Transferred::Stored } else { Transferred::Dropped(done.timestamp.map_or(u64::MAX, |now| now.time)) })
+        let done = client
+            .edit_by(Some(transfer), collection, key, put, &Uuid::new_v4().simple().to_string())
+            .await?;
+        Ok(if done.revision > 0 {
+            Transferred::Stored
+        } else {
+            Transferred::Dropped(done.timestamp.map_or(u64::MAX, |now| now.time))
+        })
     }
 }
 

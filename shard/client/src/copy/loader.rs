@@ -78,7 +78,9 @@ impl Rejected {
     /// Returns any other error.
     pub fn by(error: ClientError, key: ObjectKey, is_delete: bool) -> Result<Self> {
         match error {
-            ClientError::Refused(refusal) if matches!(refusal.code, Code::TooLarge | Code::Quota | Code::Locked) => {
+            ClientError::Refused(refusal)
+                if matches!(refusal.code, Code::TooLarge | Code::Quota | Code::Locked) =>
+            {
                 Ok(Rejected { key, is_delete, refusal, early: None })
             }
             error => Err(error),
@@ -116,7 +118,12 @@ impl Loader {
     /// Like [`Loader::new`]. With a window, requests fit the link even if that splits an object, and with
     /// [`CopyOptions::per_key`] a write that is [`Rejected`] does not fail the others.
     #[doc(hidden)]
-    pub async fn sharing(client: &GridClient, collection: &CollectionName, options: CopyOptions, window: Option<Arc<Window>>) -> Result<Self> {
+    pub async fn sharing(
+        client: &GridClient,
+        collection: &CollectionName,
+        options: CopyOptions,
+        window: Option<Arc<Window>>,
+    ) -> Result<Self> {
         let meta = client.meta(collection).await?;
         let partitions = meta.partitions.max(1);
         let lane = |partition| Lane {
@@ -169,7 +176,11 @@ impl Loader {
     /// Removes and returns the rejected writes. See [`Loader::sharing`].
     #[doc(hidden)]
     pub fn take_rejected(&self) -> Vec<Rejected> {
-        self.target.rejected.as_ref().map(|rejected| std::mem::take(&mut *rejected.lock().unpoisoned())).unwrap_or_default()
+        self.target
+            .rejected
+            .as_ref()
+            .map(|rejected| std::mem::take(&mut *rejected.lock().unpoisoned()))
+            .unwrap_or_default()
     }
 
     /// Adds writes, whose `expiry_ms` is Unix time. The consecutive writes of one object in a call are applied

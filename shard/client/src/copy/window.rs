@@ -110,7 +110,10 @@ mod tests {
                     let took = Duration::from_millis(round_trip_ms + (state.limit * 1000 / rate) as u64);
                     state.record(state.limit, took);
                 }
-                assert!((rate / 2..=rate * 3).contains(&state.limit), "{round_trip_ms} ms, {rate} B/s: {state:?}");
+                assert!(
+                    (rate / 2..=rate * 3).contains(&state.limit),
+                    "{round_trip_ms} ms, {rate} B/s: {state:?}"
+                );
             }
         }
     }

@@ -272,8 +272,10 @@ impl Target {
     }
 
     pub(super) fn exists(&self, how: &str) -> Failure {
-        let message =
-            format!("collection {} exists {how}; delete it, or restore with --only and --as, or with --replace if it has objects", self.name);
+        let message = format!(
+            "collection {} exists {how}; delete it, or restore with --only and --as, or with --replace if it has objects",
+            self.name
+        );
         ClientError::Refused(Refusal::new(Code::Exists, message)).into()
     }
 }

@@ -172,6 +172,7 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@cluster/**",
         "@fleet/**",
         "@ev/**/@key",
+        "@ev/**/@commit",
         "@sync/**",
         "@sync/**/@notice",
     ];

@@ -50,11 +50,18 @@ impl Track<'_> {
         self.postponed.borrow().refusal().map(|refusal| refusal.message)
     }
 
-    async fn send_again(&self, writer: &mut Writer<'_>, key: &ObjectKey, extent: Extent) -> Result<(), Problem> {
+    async fn send_again(
+        &self,
+        writer: &mut Writer<'_>,
+        key: &ObjectKey,
+        extent: Extent,
+    ) -> Result<(), Problem> {
         let source = &self.prepared.source;
         if extent != Extent::Samples {
-            let found = source.client.find(&source.name, key, Consistency::Strongest).await.at(Side::Source)?;
-            let delete = (extent == Extent::Delete).then(|| Write { key: key.clone(), value: None, expiry_ms: 0 });
+            let found =
+                source.client.find(&source.name, key, Consistency::Strongest).await.at(Side::Source)?;
+            let delete =
+                (extent == Extent::Delete).then(|| Write { key: key.clone(), value: None, expiry_ms: 0 });
             let put = found.map(|found| self.put_of(Listed { key: key.clone(), found }));
             return self.send(writer, Vec::from_iter(put.or(delete))).await;
         }

@@ -27,7 +27,10 @@ const WAIT: Duration = Duration::from_secs(2);
 pub(super) struct Probes(Mutex<BTreeMap<(ObjectKey, PublisherId), watch::Receiver<bool>>>);
 
 /// Returns the publishers of each wanted key whose caches have replied, each with its GID if that is known.
-pub(super) async fn find<R: Runtime>(session: &Arc<dyn Session>, wanted: &Wanted) -> BTreeMap<ObjectKey, Vec<Option<Gid>>> {
+pub(super) async fn find<R: Runtime>(
+    session: &Arc<dyn Session>,
+    wanted: &Wanted,
+) -> BTreeMap<ObjectKey, Vec<Option<Gid>>> {
     let selection = wanted.capture.selection(&wanted.keys);
     let alive = wanted.inbox.publishers().alive(|key| selection.contains(key));
     wanted.inbox.probes.0.lock().unpoisoned().retain(|_, replied| is_open(replied));
@@ -56,7 +59,8 @@ impl Probes {
         subject: (ObjectKey, PublisherId),
         name: KeyExpr<'static>,
     ) -> Option<watch::Receiver<bool>> {
-        let call = Call { parameters: "_max=1".to_owned(), ..Call::new(subject.1.cache(&name)?, REPLY_TIMEOUT) };
+        let call =
+            Call { parameters: "_max=1".to_owned(), ..Call::new(subject.1.cache(&name)?, REPLY_TIMEOUT) };
         let (sender, replied) = watch::channel(false);
         {
             let mut open = self.0.lock().unpoisoned();

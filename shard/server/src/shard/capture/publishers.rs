@@ -294,7 +294,10 @@ impl Publishers {
     }
 
     /// Returns the publishers of the selected keys that have a token, each with its GID if that is known.
-    pub(super) fn alive(&self, is_selected: impl Fn(&ObjectKey) -> bool) -> Vec<(ObjectKey, PublisherId, Option<Gid>)> {
+    pub(super) fn alive(
+        &self,
+        is_selected: impl Fn(&ObjectKey) -> bool,
+    ) -> Vec<(ObjectKey, PublisherId, Option<Gid>)> {
         let topics = self.topics.iter().filter(|(key, _)| is_selected(key));
         let all = topics.flat_map(|(key, topic)| topic.publishers.iter().map(move |(id, it)| (key, id, it)));
         all.filter(|(.., it)| it.is_alive).map(|(key, id, it)| (key.clone(), *id, it.gid)).collect()

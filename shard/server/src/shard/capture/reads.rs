@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage::data::Direction;
-use odgm_transport::{KeyExpr, Session};
 use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
+use odgm_transport::{KeyExpr, Session};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -120,7 +120,8 @@ impl<R: Runtime> RequestHandler<R> {
             })
             .await;
         }
-        let stream = |get| self.clone().stream_captured(&session, inbox.clone(), get, horizon.clone(), stop.clone());
+        let stream =
+            |get| self.clone().stream_captured(&session, inbox.clone(), get, horizon.clone(), stop.clone());
         join_all(streams.into_iter().map(stream)).await;
     }
 

@@ -133,8 +133,12 @@ impl<R: Runtime> CaptureTask<R> {
             self.inbox.release_commands();
             let gets = self.take_gets(arrived, is_serving);
             if answers && !gets.is_empty() {
-                let answering =
-                    self.handler.clone().answer_captured(self.session.clone(), self.inbox.clone(), gets, self.stop.clone());
+                let answering = self.handler.clone().answer_captured(
+                    self.session.clone(),
+                    self.inbox.clone(),
+                    gets,
+                    self.stop.clone(),
+                );
                 self.reads.push(R::spawn(answering));
             }
             while let Some(Some(_)) = self.reads.next().now_or_never() {}
