@@ -91,7 +91,7 @@ def test_large_values_of_many_partitions_are_merged(node, grid, name):
 
 def test_http_has_one_total_and_keeps_its_replies_for_each_partition(node, things):
     things.put_many({f"r{number}": {"load": number} for number in range(30)})
-    total = json.loads(node.http(f"/odgm/{things.name}/all/*?sum=/load&max=/load&where=/load>9"))
+    total = json.loads(node.http(f"/odgm/{things.name}/all/*?sum=/load&max=/load&where=/load%3E9"))
     assert (total["count"], total["sum"], total["max"]) == (20, sum(range(10, 30)), 29)
     for path, lines in {"*/*?limit=2": 6, "*/*?count=1": 3, "all/*?limit=2": 2, "*/*?limit=2&start=r": 2}.items():
         assert len(node.http(f"/odgm/{things.name}/{path}").splitlines()) == lines

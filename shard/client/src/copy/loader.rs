@@ -21,7 +21,7 @@ use super::window::Admitted;
 use super::{CopyOptions, Takeover, Window, Write};
 use crate::retry::Retry;
 use crate::write::Request;
-use crate::{ClientError, Condition, Edit, GridClient, Put, Result, wire};
+use crate::{ClientError, Condition, Edit, Found, GridClient, Put, Result, wire};
 
 /// Number of keys and of bytes at which a transaction is sent.
 const BATCH_KEYS: usize = 2048;
@@ -285,7 +285,8 @@ impl Target {
         let ttl = (expiry_ms > 0).then(|| format!("{expiry_ms}ms"));
         let is_put = value.is_some();
         let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
-        let done = client.edit(&self.collection, &key, edit, Condition::None, None).await;
+        let request = Request::of(edit, &Condition::None)?;
+        let done = client.command(&self.collection, &key, request, &wire::generated_rid()).await.and_then(Found::read);
         let rejected = match (done, &self.rejected) {
             (Err(error), Some(_)) => Some(Rejected::by(error, key, !is_put)?),
             (Err(error), None) => return Err(error),

@@ -204,6 +204,14 @@ mod tests {
     }
 
     #[test]
+    fn nodes_pass_on_everything_that_a_client_may_watch() {
+        let of_nodes = of_nodes("odgm", &CapturedKeys::default());
+        for key in keys("users", &[], &[Permission::Events]).watched {
+            assert!(includes(&of_nodes, &key), "{key}");
+        }
+    }
+
+    #[test]
     fn no_wildcard_grants_access_to_another_collection() {
         let keys = keys("users", &[], &[Permission::Read, Permission::Write, Permission::Events]);
         for own in [
