@@ -428,6 +428,9 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn del_link(&self, lost: Link) {
+        if !self.is_supervised && self.transport.get_whatami().is_ok_and(|peer| peer != WhatAmI::Client) {
+            linger::skip(&lost);
+        }
         // The other node may be renewing the connection.
         if let Some(protection) =
             self.protection.as_ref().filter(|_| self.is_supervised && self.is_node_connected())
