@@ -91,18 +91,21 @@ def test_a_refused_value_waits_and_blocks_no_other(tmp_path: Path, node: Node, g
     assert [item.text for item in site.list()] == ["short", "b" * 200_000, "1"]
 
 
-def test_what_the_clock_of_a_robot_ends_early_stays_at_the_site(tmp_path, node, things) -> None:
-    robot, kept = robot_of(tmp_path, node.endpoint, things.name), {"r7:job": 1, "r7:job/step": 2, "r7:b/note": 3}
+@pytest.mark.parametrize("events", [True, False], ids=["replayed", "compared"])
+def test_what_the_clock_of_a_robot_ends_early_stays_at_the_site(tmp_path, node, things, events) -> None:
+    robot = robot_of(tmp_path, node.endpoint, things.name, events={"enabled": events})
+    kept = {"r7:job": 1, "r7:job/step": 2, "r7:b/note": 3}
     with started(robot) as onboard:
         local = onboard.collection(things.name)
-        for key, value in (kept | {"r7:done": 4}).items():
+        for key, value in kept.items():
             local.put(key, value, ttl=None if key == "r7:job/step" else 3600)
+        local.put("r7:done", 4, ttl=3600 if events else None)  # only the history tells a delete from an expiry
         assert onboard.synced(things.name, wait=DEADLINE)
         local.delete("r7:done")
         assert onboard.synced(things.name, wait=DEADLINE) and robot.stop() == 0
-    set_clock(robot, tmp_path, 86_400)
+    set_clock(robot, tmp_path, 7200)
     with started(robot) as onboard:
-        until(lambda: sum(event.deleted for event in onboard.collection(things.name).history("**")) == 4)
+        until(lambda: onboard.collection(things.name).delete("absent").revision == 8)  # all keys have expired
         assert onboard.synced(things.name, wait=DEADLINE)
     assert contents(things) == kept
 

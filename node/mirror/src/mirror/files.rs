@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use odgm_shard_client::copy::{Rejected, Write};
 use odgm_shard_client::{Consistency, Found, Listed};
 use odgm_shard_protocol::model::file::{FILE_ENCODING, Manifest, Sha256, chunk_hash, chunk_key};
-use odgm_shard_protocol::object::{ObjectId, ObjectKey};
+use odgm_shard_protocol::object::ObjectKey;
 
 use super::writer::Writer;
 use crate::end::End;

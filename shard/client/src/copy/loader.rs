@@ -286,7 +286,10 @@ impl Target {
         let is_put = value.is_some();
         let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
         let request = Request::of(edit, &Condition::None)?;
-        let done = client.command(&self.collection, &key, request, &wire::generated_rid()).await.and_then(Found::read);
+        let done = client
+            .command(&self.collection, &key, request, &wire::generated_rid())
+            .await
+            .and_then(Found::read);
         let rejected = match (done, &self.rejected) {
             (Err(error), Some(_)) => Some(Rejected::by(error, key, !is_put)?),
             (Err(error), None) => return Err(error),
