@@ -200,7 +200,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
     {
         return Box::pin(series::print(client, format, found, history)).await;
     }
-    Box::pin(captured::resolve(client, &mut command)).await?;
+    let hidden = Box::pin(captured::resolve(client, &mut command)).await?;
     match command {
         Command::Get(get) => objects::get(client, format, get).await,
         Command::Put(put) => objects::put(client, format, put).await,
@@ -253,5 +253,6 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         | Command::LockedCommand(_)
         | Command::Snapshot(Snapshot::Verify { .. })
         | Command::Doctor(_) => Ok(()),
-    }
+    }?;
+    Box::pin(captured::delete_hidden(client, hidden)).await
 }

@@ -174,18 +174,26 @@ def test_all_clients_agree(node, grid, kind, partitions):
 def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, grid):
     root = uuid.uuid4().hex[:8]
     things, key = create(grid, capture=[{"keys": f"{root}/**"}]), f"{root}/mode"
+    literally = plain_zenoh(grid.session, things, is_captured=False)
     with all_clients(node, grid, things, is_captured=True) as clients:
         for name in "Rust", "Python", "asyncio", "C++", "command line":
             call = clients[name]
-            plain_zenoh(grid.session, things, is_captured=False)("put", key, "1")
+            literally("put", key, "1")
             for do, fields, expected in ("increment", {}, "2"), ("put", {"value": "7"}, "7"), ("erase", {}, None):
                 assert "gives" in call(do, key=key, **fields) and read(call, key) == expected, (name, do)
                 assert read(clients["zenoh"], key) == fields.get("value")
+                assert read(literally, key) == (expected if do == "increment" else None)
+        literally("put", key, "41")
+        check = odgm.Check(key, revision=things.get(key).revision)
+        assert things.transaction(when=[check], then=[odgm.Increment(key)]) and things.get(key).text == "42"
+        things.put_many({key: 0})
+        assert (read(literally, key), things.get(key).text) == (None, "0")
 
 
-@pytest.mark.parametrize("pattern", ["**", "account$*"])
-def test_caches_show_whole_transactions(node, grid, pattern):
-    things = create(grid, partitions=1)
+@pytest.mark.parametrize(("pattern", "retained"), [("**", 100_000), ("account$*", 100_000), ("account$*", 10)])
+def test_caches_show_whole_transactions(node, grid, pattern, retained):
+    things = create(grid, partitions=1, events={"retain": {"count": retained}})
+    things.put_many({f"account10-{number}": 0 for number in range(1500)})  # the accounts are in several pages
     steps = [odgm.Increment(f"account{number:02}", 1 if number < 20 else -1) for number in range(40)]
     steps.append(odgm.Put("other", 0))
     things.transaction(then=steps)

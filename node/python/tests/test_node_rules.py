@@ -47,6 +47,30 @@ def test_a_note_never_hides_the_new_value_of_a_producer(things):
     assert not claim.finished and things.claim().json() == 1
 
 
+def test_a_worker_notes_and_releases_in_one_transaction_and_its_token_stays_ended(things):
+    things.put("job", {"step": 0})
+    things.claim(retry_delay=0).fail()
+    claim = things.claim(renew=False)
+    steps = [odgm.Merge("job", {"step": 1}), odgm.Delete("job/claim")]
+    assert things.transaction(when=[odgm.Check("job", claim=claim.token)], then=steps)
+    assert things.get("job/claim.attempts").text == "1"
+    things.put("job/claim", "operator")
+    with pytest.raises(odgm.Conflict):
+        claim.finish()
+
+
+def test_the_name_of_a_device_is_no_sample_and_a_series_has_events_by_its_name(node, grid, name):
+    things = grid.create_collection(name, capture=[{"keys": f"{name}/**"}])
+    for key in f"{name}/sensors/00124b0001abcdef", f"{name}/r1/50%":
+        node.run("put", key, "on")
+        assert things.get(key).text == "on"
+    grid.create_collection(f"{name}-log", capture=[{"keys": f"of-{name}/**", "series": "1d"}])
+    node.run("put", f"of-{name}/r1/level", "7")
+    assert json.loads(node.http(f"/odgm/@ev/{name}-log/*/**?captured=of-{name}/r1/level"))["value"] == "7"
+    node.run("delete", f"of-{name}/r1/level")
+    assert grid.collection(f"{name}-log").count("**") == 0
+
+
 def test_the_block_of_a_lock_ends_during_an_outage(things, proxy):
     with odgm.connect(proxy.endpoint, timeout=2) as grid:
         lock = grid.collection(things.name).lock("dock", ttl=3600).acquire()

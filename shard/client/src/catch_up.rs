@@ -25,6 +25,8 @@ pub(super) enum Request {
     Position,
     /// The page of the list after a cursor.
     List(Option<String>),
+    /// Like `List`, with all pages from one view. The cursor begins with that view.
+    View(Option<String>),
     /// At most this many changes from a position.
     Replay(Place, usize),
 }
@@ -96,6 +98,13 @@ impl Request {
                     replayed = client.replay(collection, partition, pattern, &[("limit", "1")]).await;
                 }
                 Ok((Reply::Position, replayed?.1))
+            }
+            Request::View(cursor) => {
+                let (view, cursor) = cursor.as_deref().and_then(|both| both.split_once(' ')).unzip();
+                let parameters = [("pack", "1"), ("view", view.unwrap_or("new"))];
+                let (keys, mut end) = pages.fetch(partition, cursor, selected.page, &parameters).await?;
+                end.next = end.next.map(|next| format!("{} {next}", end.view.as_deref().unwrap_or("new")));
+                Ok((Reply::List(keys), end))
             }
             Request::List(cursor) => {
                 let (keys, end) = pages.fetch(partition, cursor.as_deref(), selected.page, &[]).await?;

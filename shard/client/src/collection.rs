@@ -398,12 +398,15 @@ impl<'a, W: Into<Edit> + Send + 'a> IntoFuture for Change<'a, W> {
     fn into_future(self) -> Self::IntoFuture {
         async move {
             let Collection { client, name, .. } = &self.collection;
-            let (mut resolved, edit) = (client.resolve(name, &self.key?).await?, self.what.into());
-            let is_delete = matches!(edit, Edit::Delete);
-            resolved.earlier.take_if(|_| matches!(edit, Edit::Put(_)) && self.condition == Condition::None);
-            let (key, hidden) = client.locate(name, resolved).await?;
+            let (resolved, edit) = (client.resolve(name, &self.key?).await?, self.what.into());
+            let is_put = matches!(edit, Edit::Put(_));
+            if is_put {
+                client.check_put(name, &resolved).await?;
+            }
+            let (key, hidden) =
+                client.locate(name, resolved, is_put && self.condition == Condition::None).await?;
             let done = client.edit(name, &key, edit, self.condition, self.rid.as_deref()).await?;
-            if let Some(hidden) = hidden.filter(|_| is_delete) {
+            if let Some(hidden) = hidden {
                 Box::pin(client.edit(name, &hidden, Edit::Delete, Condition::None, None)).await?;
             }
             Ok(done)

@@ -13,11 +13,13 @@ pub(super) struct Commits<T> {
     ends: BTreeSet<u64>,
     /// The revision of the last page of a list. The pages agree only from there on.
     floor: u64,
+    /// Whether the pages of a list must share a view, because the history is too short to bring them to one revision.
+    pub(super) needs_view: bool,
 }
 
 impl<T> Commits<T> {
     pub(super) fn new() -> Self {
-        Commits { held: VecDeque::new(), ends: BTreeSet::new(), floor: 0 }
+        Commits { held: VecDeque::new(), ends: BTreeSet::new(), floor: 0, needs_view: false }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -37,6 +39,11 @@ impl<T> Commits<T> {
 
     pub(super) fn note_page(&mut self, revision: u64) {
         self.floor = revision;
+    }
+
+    /// Returns whether all pages of the last list had the revision of the first.
+    pub(super) fn is_one_view(&self, first: u64) -> bool {
+        self.floor == first
     }
 
     /// Forgets all revisions. What is held is released together with the list that follows.

@@ -1,14 +1,21 @@
 //! Resolves the own names of captured keys by the description of their collection.
 //!
 //! Clients before version 0.5 stored a name of two parts as an object and an entry. Such a key stands in for the
-//! captured one until that has a value.
+//! captured one until that has a value, and is deleted with the next write of that.
+
+use std::sync::atomic::Ordering;
 
 use odgm_shard_protocol::model::naming::resolve;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
-use odgm_shard_protocol::protocol::Code;
+use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::known_captures::Captures;
 use super::{ClientError, Consistency, GridClient, Result};
+
+/// The cluster format from which a put on a series stores a sample.
+const NAMED_SAMPLES: u32 = 8;
+const NO_NAMED_SAMPLES: &str =
+    "the key is a series, and a put adds a sample only once the upgrade to version 0.5 is finalized";
 
 /// What a name means.
 pub(super) struct Resolved {
@@ -46,17 +53,32 @@ impl GridClient {
         }
     }
 
-    /// Returns the key that a read of the name finds, and the earlier key if that is hidden.
+    /// Returns the key to write, and the earlier key if that is to be deleted afterwards. Unless the write `replaces` the
+    /// value, it goes to the key that a read finds.
     pub(super) async fn locate(
         &self,
         collection: &CollectionName,
         resolved: Resolved,
+        replaces: bool,
     ) -> Result<(ObjectKey, Option<ObjectKey>)> {
         let Resolved { key, earlier: Some(earlier), .. } = resolved else { return Ok((resolved.key, None)) };
         if !self.has_value(collection, &earlier).await? {
             return Ok((key, None));
         }
-        Ok(if self.has_value(collection, &key).await? { (key, Some(earlier)) } else { (earlier, None) })
+        Ok(if replaces || self.has_value(collection, &key).await? {
+            (key, Some(earlier))
+        } else {
+            (earlier, None)
+        })
+    }
+
+    /// Fails for the name of a series unless all nodes turn its put into a sample.
+    pub(super) async fn check_put(&self, collection: &CollectionName, resolved: &Resolved) -> Result<()> {
+        let lacks_samples = || resolved.is_series && self.formats.load(Ordering::Relaxed) < NAMED_SAMPLES;
+        if lacks_samples() && Box::pin(self.meta(collection)).await.map(|_| lacks_samples())? {
+            return Err(ClientError::Refused(Refusal::new(Code::Unsupported, NO_NAMED_SAMPLES)));
+        }
+        Ok(())
     }
 
     async fn has_value(&self, collection: &CollectionName, key: &ObjectKey) -> Result<bool> {

@@ -192,6 +192,9 @@ impl Track {
         (self.asked, self.due) = (now, now + interval);
         match &self.phase {
             Phase::Unplaced => Request::Position,
+            Phase::Listing(cursor) if self.commits.as_ref().is_some_and(|it| it.needs_view) => {
+                Request::View(cursor.clone())
+            }
             Phase::Listing(cursor) => Request::List(cursor.clone()),
             Phase::Listed | Phase::Following => {
                 let next = self.place.next.max(self.lost_until);
@@ -400,11 +403,16 @@ impl Track {
             && refusal.facts.get("incarnation").and_then(serde_json::Value::as_str)
                 == self.place.incarnation.as_deref();
         // A complete list has all writes from before its start.
-        let loaded = (is_behind && self.phase == Phase::Listed).then_some(self.listed_at);
+        let mut loaded = (is_behind && self.phase == Phase::Listed).then_some(self.listed_at);
+        if let Some(commits) = self.commits.as_mut().filter(|_| loaded.is_some()) {
+            if commits.is_one_view(self.place.next.saturating_sub(1)) {
+                ready.extend(commits.release_all());
+            } else {
+                (commits.needs_view, loaded) = (true, None);
+            }
+        }
         if is_behind {
             self.phase = Phase::Following;
-            // Without the history, the pages cannot be brought to one revision first.
-            ready.extend(self.commits.iter_mut().filter(|_| loaded.is_some()).flat_map(Commits::release_all));
             self.drain(ready);
             self.release(number("revision"), ready);
             if self.place.next > self.asked_from {

@@ -3,19 +3,21 @@
 
 use odgm_node_daemon::topics::Topic;
 use odgm_shard_client::{ClientError, Consistency, GridClient};
-use odgm_shard_protocol::model::naming::is_stored_form;
+use odgm_shard_protocol::model::file::chunk_hash;
+use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::model::{ClaimEntry, Condition, Selection};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
+use odgm_shard_server::cluster::program::NAMED_SAMPLES;
 use serde_json::Value;
 
 use super::arguments::{Command, Fleet, History, KeyArgument, PatternArgument};
 use super::messages;
 use crate::output::Failure;
 
-/// Replaces the own names in a command by the stored keys.
-pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Result<(), Failure> {
+/// Replaces the own names in a command by the stored keys. Returns the earlier keys that its writes would hide.
+pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Result<Vec<KeyArgument>, Failure> {
     let mut resolver = Resolver { client, last: None, is_missing: false, hidden: Vec::new() };
     let purpose = match &*command {
         Command::Get(_) | Command::Fleet { .. } => Purpose::Newest,
@@ -29,6 +31,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         Command::Put(put) if !put.if_absent && put.only.condition() == Condition::None => Purpose::Replace,
         _ => Purpose::Write,
     };
+    let is_put = matches!(command, Command::Put(_));
     let (keys, patterns) = match command {
         Command::Get(get) => (get.keys.iter_mut().collect(), vec![]),
         Command::Put(put) => (vec![&mut put.key], vec![]),
@@ -40,7 +43,7 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
             Some(mut key) => {
                 resolver.single_key(&mut key, purpose).await?;
                 (pattern.pattern, pattern.names) = (Some(key.key.to_string()), key.names);
-                return Ok(());
+                return Ok(Vec::new());
             }
             None => (vec![], vec![pattern]),
         },
@@ -50,17 +53,28 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         // Bounds refer to stored names.
         Command::List(list) if list.start.is_some() || list.stop.is_some() => {
             resolver.topic_pattern(&mut list.pattern, purpose).await?;
-            return list.pattern.check_parts().map_err(Failure::Usage);
+            return list.pattern.check_parts().map(|()| Vec::new()).map_err(Failure::Usage);
         }
         Command::List(list) => (vec![], vec![&mut list.pattern]),
         Command::Watch(watch) => (vec![], vec![&mut watch.pattern]),
-        _ => return Ok(()),
+        _ => return Ok(Vec::new()),
     };
     for key in keys {
-        resolver.find_collection(key).await?;
+        if let Some((collection, name)) = resolver.find_collection(&key.collection, &key.path).await? {
+            key.key = name.parse().unwrap_or_else(|_| key.key.clone());
+            (key.collection, key.path) = (collection, name);
+        }
         resolver.single_key(key, purpose).await?;
+        if is_put || purpose == Purpose::Newest {
+            resolver.check_series(key).await?;
+        }
     }
     for pattern in patterns {
+        if let Some(path) = &pattern.pattern
+            && let Some((collection, name)) = resolver.find_collection(&pattern.collection, path).await?
+        {
+            (pattern.collection, pattern.pattern) = (collection, Some(name));
+        }
         if resolver.topic_pattern(pattern, purpose).await? {
             continue;
         }
@@ -69,8 +83,14 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         }
         resolver.pattern(pattern).await?;
     }
-    if let Command::Delete(delete) = command {
-        delete.hidden = resolver.hidden;
+    let writes = matches!(purpose, Purpose::Replace | Purpose::Write | Purpose::Edit | Purpose::Delete);
+    Ok(if writes { resolver.hidden } else { Vec::new() })
+}
+
+/// Deletes the earlier keys that [`resolve`] has returned, after the command has succeeded.
+pub(super) async fn delete_hidden(client: &GridClient, hidden: Vec<KeyArgument>) -> Result<(), Failure> {
+    for KeyArgument { collection, key, .. } in &hidden {
+        client.delete(collection, key, None, None).await?;
     }
     Ok(())
 }
@@ -92,36 +112,55 @@ struct Resolver<'a> {
     client: &'a GridClient,
     /// The captures of the collection that was named last.
     last: Option<(CollectionName, CapturedNames)>,
-    /// Whether that collection does not exist.
+    /// Whether that collection does not exist, or the login cannot tell.
     is_missing: bool,
-    /// The entries that a delete would uncover.
+    /// The entries that earlier clients stored under the names of captured keys that have values.
     hidden: Vec<KeyArgument>,
 }
 
 impl Resolver<'_> {
     /// Takes an argument that begins with no collection for the own name of a captured key. As in zenoh, an ordinary
     /// capture takes precedence over a series.
-    async fn find_collection(&mut self, argument: &mut KeyArgument) -> Result<(), Failure> {
-        self.captures(&argument.collection).await?;
-        if self.is_missing {
-            let name = format!("{}/{}", argument.collection, argument.path);
-            let all = self.client.all_captures().await?.into_iter();
-            let capturing = all.filter_map(|(collection, specs)| {
-                Some((collection, CapturedNames::new(&specs).matching(&name)?))
-            });
-            if let Some((collection, _)) = capturing.min_by_key(|(_, names)| names.is_series()) {
-                argument.key = name.parse().unwrap_or_else(|_| argument.key.clone());
-                (argument.collection, argument.path) = (collection, name);
-            }
+    async fn find_collection(
+        &mut self,
+        first: &CollectionName,
+        rest: &str,
+    ) -> Result<Option<(CollectionName, String)>, Failure> {
+        self.captures(first).await?;
+        if !self.is_missing {
+            return Ok(None);
+        }
+        let name = format!("{first}/{rest}");
+        let all = match self.client.all_captures().await {
+            // The command itself reports the refusal.
+            Err(error) if error.code().is_some() => return Ok(None),
+            all => all?.into_iter(),
+        };
+        let capturing = all.filter_map(|(collection, specs)| {
+            Some((collection, CapturedNames::new(&specs).matching(&name)?))
+        });
+        Ok(capturing.min_by_key(|(_, names)| names.is_series()).map(|(collection, _)| (collection, name)))
+    }
+
+    /// Fails for the key of a series unless all nodes take it for its samples.
+    async fn check_series(&mut self, argument: &KeyArgument) -> Result<(), Failure> {
+        let KeyArgument { collection, key, names, .. } = argument;
+        let is_series =
+            key.entry.is_none() && names.wanted_topic().is_none() && names.retention(key).is_some();
+        if is_series && self.client.identity(collection, None).await?.formats < NAMED_SAMPLES {
+            return Err(Failure::Usage(format!(
+                "{argument} is a series: until the upgrade to 0.5 is finalized, read it with `odgm history`, and add samples with zenoh puts"
+            )));
         }
         Ok(())
     }
 
     async fn single_key(&mut self, key: &mut KeyArgument, purpose: Purpose) -> Result<(), Failure> {
-        if self.topic_key(key, purpose).await? {
-            return Ok(());
+        if !self.topic_key(key, purpose).await? {
+            let hidden = self.key(key, purpose).await?;
+            self.hidden.extend(hidden.map(|hidden| KeyArgument { key: hidden, ..key.clone() }));
         }
-        self.key(key, purpose).await.map(drop)
+        Ok(())
     }
 
     /// Returns the captures of a collection. They are narrowed if the path is a ROS topic, and no key with a value.
@@ -193,23 +232,27 @@ impl Resolver<'_> {
             .matching(collection, path)
             .await?
             .and_then(|names| names.stored()?.parse::<ObjectKey>().ok());
+        let all = self.captures(collection).await?;
+        let is_stored_form = (path.contains('%') && (key.entry.is_none() || all.name_of(key).is_some()))
+            || ClaimEntry::of(key).is_some()
+            || chunk_hash(key).is_some()
+            || (all.is_series() && time_of(key).is_some());
         match captured {
             Some(captured) if !is_valid => *key = captured,
             Some(captured) if captured == *key => {}
-            // An id, or a key with an escape, keeps its spelling if it has a value.
-            Some(captured) if key.entry.is_none() || is_stored_form(key) => {
+            // An id, or a stored key, keeps its spelling if it has a value.
+            Some(captured) if key.entry.is_none() || is_stored_form => {
                 if self.has_value(collection, key).await? == Some(false)
-                    && (!is_stored_form(key) || self.has_value(collection, &captured).await? == Some(true))
+                    && (!is_stored_form || self.has_value(collection, &captured).await? == Some(true))
                 {
                     *key = captured;
                 }
             }
+            Some(captured) if self.has_value(collection, key).await? != Some(true) => *key = captured,
             Some(captured)
-                if purpose == Purpose::Replace || self.has_value(collection, key).await? != Some(true) =>
+                if purpose == Purpose::Replace
+                    || self.has_value(collection, &captured).await? == Some(true) =>
             {
-                *key = captured
-            }
-            Some(captured) if self.has_value(collection, &captured).await? == Some(true) => {
                 return Ok(Some(std::mem::replace(key, captured)));
             }
             None if !is_valid => {
@@ -264,7 +307,9 @@ impl Resolver<'_> {
     async fn captures(&mut self, collection: &CollectionName) -> Result<&CapturedNames, Failure> {
         if self.last.as_ref().is_none_or(|(last, _)| last != collection) {
             let specs = self.client.captures(collection).await;
-            self.is_missing = specs.as_ref().is_err_and(|error| error.code() == Some(Code::NoCollection));
+            self.is_missing = specs
+                .as_ref()
+                .is_err_and(|error| matches!(error.code(), Some(Code::NoCollection | Code::Forbidden)));
             let specs = match specs {
                 // The command itself reports the refusal.
                 Err(error) if error.code().is_some() => Vec::new(),

@@ -60,9 +60,6 @@ pub(super) async fn run(client: &GridClient, format: Format, delete: Delete) -> 
             .await?;
         output::read_or_not(acknowledged(format, &done))?;
     }
-    for KeyArgument { collection, key, .. } in &delete.hidden {
-        client.delete(collection, key, None, None).await?;
-    }
     Ok(())
 }
 

@@ -140,10 +140,13 @@ private:
                                                options.if_absent || options.if_present);
         auto stored = resolve(key);
         detail::check_key(stored);
-        const bool has_earlier = !replaces && get_earlier(key, stored);
-        if (has_earlier && !get_stored(stored)) stored = key;
+        if (op == "put" && stored != key && client_.layout().is_series && client_.layout().formats < 8) {
+            throw Refused({"UNSUPPORTED", "a put adds a sample to a series only once the upgrade to 0.5 is finalized"});
+        }
+        const bool has_earlier = get_earlier(key, stored).has_value();
+        if (has_earlier && !replaces && !get_stored(stored)) stored = key;
         auto reply = client_.command(stored, std::move(request));
-        if (has_earlier && stored != key && op == "delete") client_.command(key, {detail::Parameters{{"op", op}}});
+        if (has_earlier && stored != key) client_.command(key, {detail::Parameters{{"op", "delete"}}});
         return reply;
     }
 

@@ -49,6 +49,14 @@ impl Placeholders {
                 *value = self.expand_text(path, text, convert).map_err(|problem| (path.to_vec(), problem))?;
                 Ok(())
             }
+            Value::String(_, text)
+                if path.last().is_some_and(|name| name == "password") && is_variable(text) =>
+            {
+                let key = path.join(".");
+                self.warnings
+                    .push(format!("{key} is taken literally; write ${{NAME}} for an environment variable"));
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -68,11 +76,9 @@ impl Placeholders {
         }
         let expanded = if is_whole || !is_free { self.substitute(text)? } else { text.to_owned() };
         // Later errors quote the path, which may be the secret itself.
-        if is_whole
-            && key.ends_with("_file")
-            && !expanded.starts_with(['/', '~'])
-            && !Path::new(&expanded).exists()
-        {
+        let directory = Path::new(&expanded).parent().filter(|directory| directory.parent().is_some());
+        let is_plausible = expanded.starts_with("~/") || directory.is_some_and(Path::exists);
+        if is_whole && key.ends_with("_file") && !is_plausible && !Path::new(&expanded).exists() {
             return Err(format!("must be a path, but {text} names no file"));
         }
         Ok(if is_home(&expanded) {
@@ -112,6 +118,12 @@ impl Placeholders {
             .map(String::as_str)
             .ok_or_else(|| format!("needs the environment variable {name}, which is unset or empty"))
     }
+}
+
+/// Returns whether a text is `$NAME`, as in a shell.
+fn is_variable(text: &str) -> bool {
+    text.strip_prefix('$')
+        .is_some_and(|name| name.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_'))
 }
 
 /// Earlier versions took paths literally, and their data must not be left behind.

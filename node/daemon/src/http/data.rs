@@ -57,7 +57,10 @@ pub(super) async fn serve(
             && partition.0 >= known.record.spec.partitions
         {
             visitor.check_query(&objects.key(keys)?)?;
-            return Err(former_partition(known.record.spec.partitions).into());
+            let mut refusal = former_partition(known.record.spec.partitions);
+            refusal.message =
+                format!("the collection has only the partitions 0 to {}", known.record.spec.partitions - 1);
+            return Err(refusal.into());
         }
         objects.select_captured(&records, &mut parameters)?;
         let client = past::client_at(&site.client, parameters.get("at"))?;

@@ -205,6 +205,10 @@ impl Objects {
         let named = self.captured.matching(&name).or_else(|| topic(&self.captured, &self.collection, &name));
         self.captured = named.ok_or_else(|| invalid("the collection captures no such key"))?;
         self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;
+        // The changes of a series are those of its samples.
+        if self.plane == Plane::Event && self.captured.is_series() && !self.pattern.contains(['*', '/']) {
+            self.pattern.push_str("/*");
+        }
         Ok(())
     }
 

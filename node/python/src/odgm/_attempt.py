@@ -94,7 +94,7 @@ class Attempt:
         parameters = self.request.parameters
         if (sample := reply.ok) is not None:
             if parameters.get("pack"):
-                self.changes += _decode.pack(sample, self._root_chunks + 2)
+                self.changes += _decode.pack(sample, self._root_chunks)
             else:
                 self.samples.append(sample)
             self.succeeded = not parameters.get("end")

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
 
-from . import _decode, _encode, _many, _past, _single, _transaction
+from . import _decode, _encode, _many, _names, _past, _single, _transaction
 from ._attempt import Request
 from ._batch_format import Body
 from ._cache import Cache, open_cache
@@ -63,11 +63,6 @@ def _check_options(options: WriteOptions) -> None:
             raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")
 
 
-def _is_earlier_key(name: str, stored: str) -> bool:
-    """Versions before 0.5 stored such a name as an entry, which stands in for the captured key until that has a value."""
-    return name != stored and name.count("/") == 1 and "@" not in (name[0], name.partition("/")[2][:1])
-
-
 class Collection:
     """A collection of a `Grid`. A key is `object` or `object/entry`. `odgm.Collection` has the details."""
 
@@ -91,7 +86,7 @@ class Collection:
 
     async def _get_named(self, name: str, at: _past.At | None, *, local: bool) -> Item | None:
         stored = await self._client.resolve(self.name, name)
-        if (item := await self._get(stored, at, local=local)) is None and _is_earlier_key(name, stored):
+        if (item := await self._get(stored, at, local=local)) is None and _names.is_earlier_key(name, stored):
             with contextlib.suppress(Forbidden):
                 return await self._get(name, at, local=local)
         return item
@@ -157,14 +152,15 @@ class Collection:
             items = await _past.read_all(self._get(key, past, local=local) for key in stored.values())
             found = {item.key: item for item in items if item is not None}
         else:
-            request = Request({"cons": "local" if local else None})
-            found = await _many.get(
-                self._client, self.name, stored.values(), request, lambda key: self._get(key, None, local=local)
-            )
+            found = await self._get_stored(stored.values(), local=local)
         for name, key in stored.items():
-            if key not in found and _is_earlier_key(name, key) and (item := await self._get_named(name, past, local=local)):
+            if key not in found and _names.is_earlier_key(name, key) and (item := await self._get_named(name, past, local=local)):
                 found[key] = item
         return {name: found[key] for name, key in stored.items() if key in found}
+
+    async def _get_stored(self, keys: Iterable[str], *, local: bool) -> dict[str, Item]:
+        request = Request({"cons": "local" if local else None})
+        return await _many.get(self._client, self.name, keys, request, lambda key: self._get(key, None, local=local))
 
     async def put_many(
         self,
@@ -176,10 +172,16 @@ class Collection:
         """Sets many values with few queries. The writes are independent: after an error, any of them may be applied."""
         parameters, commands = {"op": "put", "ttl": _encode.ttl(ttl)}, []
         stored = {name: await self._client.resolve(self.name, name) for name in values}
+        if own_names := [name for name, key in stored.items() if name != key]:
+            await _names.check_put(self._client, self.name)
         for name, value in values.items():
             _encode.split_key(stored[name])
             commands.append((stored[name], Request(parameters, *_encode.payload(value, encoding))))
         written = await _many.write(self._client, self.name, commands)
+        with contextlib.suppress(Forbidden):
+            earlier = [name for name in own_names if _names.is_earlier_key(name, stored[name])]
+            for name in await self._get_stored(earlier, local=False) if earlier else ():
+                await _names.delete(self._client, self.name, name)
         return {name: written[key] for name, key in stored.items()}
 
     async def upload(
@@ -253,24 +255,18 @@ class Collection:
             _check_options(options)
         client, hidden = self._client, None
         if isinstance(key, str) and "/" in key:
-            key, hidden = await self._locate(key, replaces=parameters["op"] == "put" and options.keys() <= {"rid"})
+            is_put = parameters["op"] == "put"
+            replaces = is_put and options.keys() <= {"rid"}
+            key, hidden = await _names.locate(client, self.name, key, is_put=is_put, replaces=replaces)
         name = _encode.split_key(key)[0]
         request = Request(client.identified({**parameters, **options}, client.timeout), payload, encoding, attachment)
         if (attachment is None or isinstance(attachment, bytes)) and (body := Body(request)).size <= _single.MAX_BYTES:
             reply = (await _single.send(client, "@cmd", self.name, name, key, body))[1]
         else:
             reply = _decode.reply(await client.command(self.name, name, key, request))
-        if hidden is not None and parameters["op"] == "delete":
-            await client.command(self.name, _encode.split_key(hidden)[0], hidden, Request({"op": "delete"}))
+        if hidden is not None:
+            await _names.delete(client, self.name, hidden)
         return reply
-
-    async def _locate(self, name: str, *, replaces: bool) -> tuple[str, str | None]:
-        """Returns the key to write, and an earlier key that it hides. Unless it `replaces` the value, `get` reads it."""
-        stored = await self._client.resolve(self.name, name)
-        with contextlib.suppress(Forbidden):
-            if not replaces and _is_earlier_key(name, stored) and await self._get(name, None, local=False):
-                return (stored, name) if await self._get(stored, None, local=False) else (name, None)
-        return stored, None
 
     async def transaction(
         self,

@@ -18,6 +18,8 @@ class Commits:
         """Revisions at which no command is incomplete, in order."""
         self.floor = 0
         """The revision of the last page of a list. The pages agree only from there on."""
+        self.needs_view = False
+        """Whether the pages must share a view, because the history is too short to bring them to one revision."""
 
     def note_end(self, revision: int) -> None:
         del self._ends[_MAX_ENDS:]

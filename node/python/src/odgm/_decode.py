@@ -118,12 +118,11 @@ def item_in(reply: Reply, key: str, partition: int) -> Item:
     return item
 
 
-def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
-    """Decodes the changes in one reply to a replay with `pack=1`."""
-    partition, incarnation = (
-        int(str(sample.key_expr).split("/")[prefix_chunks]),
-        written(sample).incarnation,
-    )
+def pack(sample: zenoh.Sample, root_chunks: int) -> list[Event]:
+    """Decodes one reply to a replay or a list with `pack=1`."""
+    chunks = str(sample.key_expr).split("/")[root_chunks:]
+    source: Source = "replayed" if chunks[0] == "@ev" else "listed"
+    partition, incarnation = int(chunks[1 if source == "listed" else 2]), written(sample).incarnation
     data, events = sample.payload.to_bytes(), []
     count, at = length(data, 1)
     for _ in range(count):
@@ -148,7 +147,7 @@ def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
                 partition=partition,
                 time=time_of(time),
                 deleted=deleted,
-                source="replayed",
+                source=source,
             )
         )
     return events

@@ -320,7 +320,7 @@ class Follower:
                 _decode.event(sample, self._client.root_chunks + 1, "listed")
                 for sample in samples
             ]
-            track.replied(listed or attempt.changes, attempt.end)
+            track.replied(attempt.changes or listed, attempt.end)
         elif attempt.succeeded:
             await self._recreated(attempt.end["partitions"])
         elif isinstance(attempt.refusal, Compacted):

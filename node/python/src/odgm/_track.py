@@ -72,6 +72,7 @@ class Track:
         self.phase = Phase.UNPLACED if place is None else Phase.FOLLOWING
         self._next, self._incarnation = place or (0, "")
         self._cursor: str | None = None
+        self._view: str | None = None
         self._pending: deque[tuple[float, Event]] = deque()
         """Events that follow a gap, with their arrival times."""
         self._pending_bytes, self._capacity = 0, capacity
@@ -112,7 +113,10 @@ class Track:
         if self.phase is Phase.UNPLACED:
             return {"from": "now"}
         if self.phase is Phase.LISTING:
-            return {"limit": self._limit, "cursor": self._cursor}
+            page: dict[str, object] = {"limit": self._limit, "cursor": self._cursor}
+            if self.commits is not None and self.commits.needs_view:
+                page |= {"pack": True, "view": self._view if self._cursor else "new"}
+            return page
         return {
             "from": self._next,
             "incarnation": self._incarnation,
@@ -207,11 +211,13 @@ class Track:
         is_behind = refusal.get("oldest", 0) > self._asked_from and refusal.get("incarnation") == self._incarnation
         # A complete list has all writes from before its start.
         loaded = self._listed_at if is_behind and self.phase is Phase.LISTED else None
+        if loaded is not None and self.commits is not None:
+            if self.commits.floor == self._next - 1:
+                self._ready.extend(self.commits.release_all())
+            else:
+                self.commits.needs_view, loaded = True, None
         if is_behind:
             self.phase, self.failing_since = Phase.FOLLOWING, None
-            if loaded is not None and self.commits is not None:
-                # Without the history, the pages cannot be brought to one revision first.
-                self._ready.extend(self.commits.release_all())
             self._drain()
             self._release(refusal.get("revision"))
             if self._next > self._asked_from:
@@ -266,7 +272,7 @@ class Track:
             self._next, self._incarnation = end["revision"] + 1, end["incarnation"]
         elif self._incarnation != end["incarnation"]:
             return self.start_list()
-        self._cursor, self.due = end.get("next"), self._asked
+        self._cursor, self._view, self.due = end.get("next"), end.get("view"), self._asked
         if self.commits is not None:
             self.commits.floor = end["revision"]
         for event in events:

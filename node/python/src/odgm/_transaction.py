@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, TypeAlias, TypeVar
 
-from . import _encode
+from . import _encode, _names
 from ._attempt import Request
 from ._client import Client
 from ._errors import InvalidParameter
@@ -115,7 +115,10 @@ async def run(
     **parameters: str | None,
 ) -> TransactionResult:
     async def resolved(part: _Part) -> _Part:
-        return replace(part, key=await client.resolve(collection, part.key)) if hasattr(part, "key") else part
+        if not hasattr(part, "key"):
+            return part
+        key, _ = await _names.locate(client, collection, part.key, is_put=isinstance(part, Put), replaces=False)
+        return replace(part, key=key)
 
     checks = [await resolved(check) for check in checks]
     then, otherwise = [await resolved(step) for step in then], [await resolved(step) for step in otherwise]

@@ -31,6 +31,7 @@ impl<R: Runtime> RequestHandler<R> {
             Operation::Conditional { condition: Condition::Created(_), .. } => false,
             Operation::Increment { key, .. } | Operation::Touch { key, .. } => lacks_value(key),
             Operation::Put { key, condition: Condition::Present, .. } => is_series(key),
+            Operation::Conditional { condition: Condition::Present, step } => lacks_value(step.key()),
             Operation::Txn { checks, .. }
                 if checks.iter().any(|it| matches!(it.kind, CheckKind::Value(_)) && lacks_value(&it.key)) =>
             {

@@ -123,7 +123,14 @@ impl<R: Runtime> Supervisor<R> {
                     None => Box::pin(self.refill(assigned, source)),
                 }
             }
-            Repair::Discard(heir) => Box::pin(self.give_up(assigned, heir)),
+            Repair::Discard(heir) => {
+                match instead_of_refill(heir, &sources, self.raft_router.room().snapshot_bytes()) {
+                    Some(leader) if assigned.kind == Replication::Raft => {
+                        Box::pin(self.make_space(assigned, leader))
+                    }
+                    _ => Box::pin(self.give_up(assigned, heir)),
+                }
+            }
             Repair::Wait(reason) => {
                 if std::mem::replace(&mut attempts.logged, reason.to_owned()) != reason {
                     tracing::warn!(%group, reason, "cannot rebuild the {condition} replica yet");

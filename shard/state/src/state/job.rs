@@ -21,8 +21,9 @@ pub(super) const TRACKED: Bytes = Bytes::from_static(b"cj");
 pub(super) struct Job {
     /// The first revision of the object.
     pub(super) created: u64,
-    /// The token of the last claim, which is valid while the entry `claim` exists.
+    /// The token of the last claim, and whether that has ended.
     pub(super) token: u64,
+    pub(super) has_ended: bool,
     /// The commit time of the claimed value. A value with another time is a new job.
     pub(super) written: u64,
     /// The number of claims, however they ended.

@@ -94,9 +94,6 @@ pub struct Delete {
     /// Delete everything that a pattern matches.
     #[arg(long)]
     pub yes: bool,
-    /// The entries that earlier clients stored under the same names, and that the delete would uncover.
-    #[arg(skip)]
-    pub hidden: Vec<KeyArgument>,
     /// The conditions.
     #[command(flatten)]
     pub only: Conditions,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use odgm_node_daemon::config::Configuration;
+use odgm_node_daemon::config::{ConfigError, Configuration};
 use odgm_node_daemon::node::Node;
 use odgm_transport::uptime;
 
@@ -15,12 +15,27 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Returns at once unless the configuration is a regular file.
 pub(super) async fn follow(node: &Node, layers: Layers, first: Configuration) {
     let Some(file) = layers.config.clone().filter(|file| file.is_file()) else { return };
-    // An empty file is the result of a failed write.
-    let read = async || tokio::fs::read(&file).await.ok().filter(|text| !text.trim_ascii().is_empty());
-    let (mut applied, mut last) = (None, None);
+    let read = async || tokio::fs::read(&file).await.ok();
+    let (mut applied, mut last): (Option<Vec<u8>>, _) = (None, None);
+    let mut is_held = false;
     loop {
         let now = read().await;
-        if now.is_some() && now == last && now != applied {
+        if now.as_ref().zip(applied.as_ref()).is_some_and(|(now, applied)| is_truncated(now, applied)) {
+            if now == last {
+                let source = Some(file.display().to_string());
+                let problem =
+                    "seems truncated, because it has no settings or ends within a line that was longer"
+                        .to_owned();
+                node.apply_collections(Err(&ConfigError {
+                    key: String::new(),
+                    value: None,
+                    source,
+                    problem,
+                }
+                .into()));
+                is_held = true;
+            }
+        } else if now.is_some() && now == last && (now != applied || is_held) {
             let layers = layers.clone();
             if let Ok(loaded) = tokio::task::spawn_blocking(move || configuration::load(&layers)).await
                 && read().await == now
@@ -28,11 +43,23 @@ pub(super) async fn follow(node: &Node, layers: Layers, first: Configuration) {
                 node.apply_collections(loaded.as_ref().map(|loaded| &loaded.config));
                 loaded.iter().for_each(|loaded| warn_about_other_edits(&first, &loaded.config));
                 applied.clone_from(&now);
+                is_held = false;
             }
         }
         last = now;
         uptime::pause(INTERVAL).await;
     }
+}
+
+/// Returns whether a file looks like the result of a failed write. What is left can be valid, with other values.
+fn is_truncated(now: &[u8], before: &[u8]) -> bool {
+    let has_settings = |text: &[u8]| {
+        text.split(|byte| *byte == b'\n')
+            .any(|line| line.trim_ascii().first().is_some_and(|first| *first != b'#'))
+    };
+    let lost = before.strip_prefix(now).filter(|lost| lost.ends_with(b"\n") && !now.ends_with(b"\n"));
+    (has_settings(before) && !has_settings(now))
+        || lost.is_some_and(|lost| !lost.starts_with(b"\n") && !lost.starts_with(b"\r\n"))
 }
 
 fn warn_about_other_edits(running: &Configuration, edited: &Configuration) {
@@ -45,5 +72,22 @@ fn warn_about_other_edits(running: &Configuration, edited: &Configuration) {
                 "the configuration file has changed; restart the node to apply this section"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_without_settings_or_with_part_of_a_line_is_truncated() {
+        let before = b"# site\na: 100\nb: 2\n";
+        let accepted = (0..=before.len()).filter(|length| !is_truncated(&before[..*length], before));
+        assert_eq!(Vec::from_iter(accepted), [13, 14, 18, 19]);
+        assert!(
+            !is_truncated(b"a: 10\n", before)
+                && !is_truncated(b"a: 10", b"a: 100")
+                && !is_truncated(b"", b"")
+        );
     }
 }

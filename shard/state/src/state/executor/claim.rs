@@ -27,7 +27,13 @@ impl Executor<'_, '_> {
             let (created, earlier) = (done.created_revision, self.job(&object, done.created_revision)?);
             let deliveries =
                 earlier.filter(|_| !planted(Bug::UncountedDeliveries)).map_or(0, |job| job.deliveries) + 1;
-            let job = Job { created, token: done.revision, written: self.written(&object)?, deliveries };
+            let job = Job {
+                created,
+                token: done.revision,
+                has_ended: false,
+                written: self.written(&object)?,
+                deliveries,
+            };
             if let Some(earlier) = earlier.filter(|earlier| earlier.place() != job.place()) {
                 self.dequeue(&object, earlier.place());
             }
@@ -74,6 +80,7 @@ impl Executor<'_, '_> {
         if let Some(claim) = claimed.filter(|claim| claim.is_replaced) {
             return self.give_back(object, claim);
         }
+        self.set_ended(object, claimed);
         let (attempts, retries) = (self.attempt(object)?, self.retries(object)?);
         let failure = Self::failure(attempts, reason);
         if let Some(delay_ms) = retries.delay_after(attempts, ending) {

@@ -36,7 +36,7 @@ impl Executor<'_, '_> {
             return Ok(None);
         }
         let created = self.overlay.head(object)?.map_or(0, |head| head.created_revision);
-        let Some(job) = self.job(object, created)? else { return Ok(None) };
+        let Some(job) = self.job(object, created)?.filter(|job| !job.has_ended) else { return Ok(None) };
         Ok(Some(Claimed { job, is_replaced: self.written(object)? != job.written }))
     }
 
@@ -89,11 +89,19 @@ impl Executor<'_, '_> {
         }
     }
 
+    /// Invalidates a token, so that a client's put of the entry `claim` does not revive it.
+    pub(super) fn set_ended(&mut self, object: &ObjectId, claim: Option<Claimed>) {
+        if let Some(Claimed { job, .. }) = claim {
+            self.set_job(object, Some(Job { has_ended: true, ..job }));
+        }
+    }
+
     /// Ends a claim without counting an attempt.
     pub(super) fn give_back(&mut self, object: &ObjectId, claim: Claimed) -> Result<Done> {
         if claim.is_replaced {
             self.delete(ClaimEntry::Attempts.key(object))?;
         }
+        self.set_ended(object, Some(claim));
         let deliveries = claim.job.deliveries;
         if let delay_ms @ 1.. = self.retries(object)?.delay_after_return(deliveries) {
             let (failed, reason) =

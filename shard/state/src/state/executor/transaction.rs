@@ -27,19 +27,23 @@ impl Executor<'_, '_> {
             if let Some(refusal) = self.refuse_data_in_lock(&step, tokens)? {
                 return Ok(Err(refusal));
             }
-            match self.step(step)? {
-                Ok(done) => results.push(StepDone { object, done }),
+            let has_token = |check: &Check| {
+                check.key.object == object
+                    && matches!(check.kind, CheckKind::Revision(wanted) if ClaimToken::decode(wanted).is_some())
+            };
+            let is_of_worker = holds && checks.iter().any(has_token);
+            let done = match self.step(step)? {
+                Ok(done) => done,
                 Err(refusal) => return Ok(Err(refusal)),
+            };
+            if is_of_worker {
+                self.keep_claimed(&object)?;
             }
+            results.push(StepDone { object, done });
             let bytes = self.overlay.rewritten_bytes - rewritten_before;
             if bytes > REWRITTEN_BYTES {
                 let what = "the data that the transaction merges and touches".to_owned();
                 return Ok(Err(Refusal::TooLarge { what, bytes, limit: REWRITTEN_BYTES }));
-            }
-        }
-        for check in checks.iter().filter(|_| holds) {
-            if matches!(check.kind, CheckKind::Revision(wanted) if ClaimToken::decode(wanted).is_some()) {
-                self.keep_claimed(&check.key.object)?;
             }
         }
         Ok(Ok(TxnDone { then: holds, results, ..self.summary(before) }))
