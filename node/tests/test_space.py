@@ -166,6 +166,25 @@ def test_a_damaged_replica_without_space_for_two_copies_is_rebuilt_in_place(tmp_
 
 
 @pytest.mark.needs("root")
+def test_the_copy_of_a_divergent_replica_waits_for_space(tmp_path: Path) -> None:
+    settings = {"replicas": 3, "replication": "mst", "events": {"enabled": False}}
+    *others, small = prepare_cluster(tmp_path, THINGS | settings)
+    small.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    with small_disk(small, 800) as disk, running([*others, small]), odgm.connect(others[0].endpoint) as grid:
+        grid.collection("things").put_many({f"tile{number}": os.urandom(MIB // 2) for number in range(300)})
+        small.run("cluster", "check")
+        small.stop()
+        damage(max(disk.glob("data/shards/1-*/data/*/keyspaces/*/tables/*"), key=os.path.getsize), at=-200)
+        other = fill(disk, 90)
+        with small:
+            until(lambda: "no space for a copy" in (small.directory / "log").read_text())
+            assert "the disk is full" not in (small.directory / "log").read_text()
+            other.unlink()
+            until(small.is_ready)
+            small.run("cluster", "check")
+
+
+@pytest.mark.needs("root")
 def test_a_refused_upload_costs_no_history_that_would_not_help(tmp_path: Path) -> None:
     node = single(tmp_path)
     node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}

@@ -29,9 +29,9 @@ fn objects_are_written_read_listed_and_deleted() {
     assert_eq!(node.run(&["get", "default/alice/photo", "--raw"]).stdout, [0xff, 0x00]);
 
     node.done(&["put", "default/bob", "b"]);
-    assert_eq!(node.done(&["list", "default"]), "default/bob\ndefault/alice");
+    assert_eq!(node.done(&["list", "default"]), "default/alice\ndefault/bob");
     assert_eq!(node.done(&["list", "default/alice"]), "default/alice\ndefault/alice/photo");
-    assert_eq!(node.done(&["list", "default", "--values"]), "default/bob\tb\ndefault/alice\tfrom stdin");
+    assert_eq!(node.done(&["list", "default", "--values"]), "default/alice\tfrom stdin\ndefault/bob\tb");
     assert_eq!(node.done(&["list", "default", "--count"]), "2");
     assert_eq!(node.json(&["list", "default"]).as_array().unwrap().len(), 2);
     assert_eq!(node.json(&["list", "default/nobody$*"]), Value::Array(Vec::new()));

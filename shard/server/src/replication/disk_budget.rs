@@ -12,6 +12,8 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 /// How long a snapshot must fit only in place of its replica before that is rebuilt. Space may be reclaimed meanwhile.
 const CRAMPED_TIME: Duration = Duration::from_secs(10);
+/// How long a copy that did not fit is postponed unless the budget grows. Its source may shrink meanwhile.
+const COPY_PAUSE: Duration = Duration::from_secs(600);
 
 /// The disk space budget as of the last disk check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +49,8 @@ struct State {
     /// The uptimes of the first and the last offer of a snapshot that fits only in place of the replica.
     cramped: BTreeMap<GroupId, (Duration, Duration)>,
     full_followers: BTreeSet<(GroupId, NodeId)>,
+    /// The budget with which the copy of a replica did not fit, and the uptime of that.
+    postponed: BTreeMap<GroupId, (u64, Duration)>,
 }
 
 /// A disk space reservation for a snapshot, released on drop.
@@ -107,6 +111,22 @@ impl Room {
     pub(super) fn take(&self, bytes: u64) -> bool {
         let left = &mut self.lock().allowance.value_bytes;
         left.checked_sub(bytes).map(|rest| *left = rest).is_some()
+    }
+
+    /// Returns the budget with which the copy of a replica begins, or `None` while it is postponed.
+    pub(super) fn begin_copy(&self, group: GroupId, uptime: Duration) -> Option<u64> {
+        let mut state = self.lock();
+        let budget = state.allowance.value_bytes;
+        let is_postponed = |(failed, at): &(u64, Duration)| {
+            budget <= failed.saturating_add(failed / 4) && uptime < *at + COPY_PAUSE
+        };
+        state.postponed.retain(|other, attempt| *other != group || is_postponed(attempt));
+        (!state.postponed.contains_key(&group)).then_some(budget)
+    }
+
+    /// Records that a copy which began with `budget` did not fit.
+    pub(super) fn postpone_copy(&self, group: GroupId, budget: u64, uptime: Duration) {
+        self.lock().postponed.insert(group, (budget, uptime));
     }
 
     /// Deducts `bytes` of accepted values from later budgets too, until the result is dropped.
@@ -195,6 +215,21 @@ mod tests {
         let room = Room::default();
         room.allow(Allowance { value_bytes: 10, ..Allowance::default() });
         assert_eq!([7, 7, 3, 1].map(|bytes| room.take(bytes)), [true, false, true, false]);
+    }
+
+    #[test]
+    fn a_copy_that_did_not_fit_waits_for_more_space_or_a_pause() {
+        let begins = |value_bytes, uptime| {
+            let room = Room::default();
+            room.postpone_copy(GroupId(1), 100, Duration::ZERO);
+            room.allow(Allowance { value_bytes, ..Allowance::default() });
+            assert_eq!(room.begin_copy(GroupId(2), uptime), Some(value_bytes));
+            room.begin_copy(GroupId(1), uptime).is_some()
+        };
+        assert_eq!(
+            [begins(125, COPY_PAUSE / 2), begins(126, COPY_PAUSE / 2), begins(1, COPY_PAUSE)],
+            [false, true, true]
+        );
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod answering;
 mod backlog;
 pub(super) mod inbox;
 mod known;
+mod probes;
 mod publishers;
 mod reads;
 mod recovery;

@@ -19,6 +19,7 @@ use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use crate::cluster::ReplicaRecord;
 use crate::planted::{Bug, planted};
+use crate::replication::Room;
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
@@ -27,6 +28,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often each replica is asked for a promise while none replies. Those of an earlier version never do.
 const RECALL_ROUNDS: usize = 5;
 const RECALL_PAUSE: Duration = Duration::from_millis(200);
+/// How long a copy waits for disk space, which flushes and merges may free, and how often it checks.
+const SPACE_WAIT: Duration = Duration::from_secs(10);
+const SPACE_POLL: Duration = Duration::from_millis(100);
 
 /// The table of a replica that is not running.
 #[derive(Debug)]
@@ -107,8 +111,31 @@ impl RestoredTable {
         R::blocking(move || table.lock().unpoisoned().promise(promised.unwrap_or(0)).map(drop)).await
     }
 
-    /// Fetches all entries from another replica in one exchange.
+    /// Fetches all entries from another replica into a table in memory.
     pub(crate) async fn copy_from<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
+        self.fetch::<R>(router, heir, &Room::default()).await.map(drop)
+    }
+
+    /// Fetches all entries from another replica, and fails before they use the space that the node reserves.
+    pub(crate) async fn copy_to_disk<R: Runtime>(
+        &self,
+        router: &MstRouter,
+        heir: ReplicaRecord,
+    ) -> Result<()> {
+        let room = router.room();
+        if let Some(budget) = room.begin_copy(self.group, R::uptime()) {
+            if self.fetch::<R>(router, heir, room).await? {
+                return Ok(());
+            }
+            room.postpone_copy(self.group, budget, R::uptime());
+        }
+        Err(Error::Unavailable(
+            "the disk has no space for a copy of another replica; enlarge it, or move `damaged/` out of the data directory".to_owned(),
+        ))
+    }
+
+    /// Runs one exchange. Returns `false` if its entries do not fit.
+    async fn fetch<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord, room: &Room) -> Result<bool> {
         let route = Route { group: self.group, target: heir.replica, sender: self.replica };
         let (mut exchange, mut response) = (Exchange::new(heir.replica), None::<Bytes>);
         loop {
@@ -123,10 +150,20 @@ impl RestoredTable {
             .await?;
             let Some(request) = request else {
                 let table = self.table.clone();
-                return R::blocking(move || table.lock().unpoisoned().assume_removed_up_to_floor()).await;
+                return R::blocking(move || {
+                    table.lock().unpoisoned().assume_removed_up_to_floor().map(|()| true)
+                })
+                .await;
             };
-            response = Some(router.request(heir.node, route, &request, REQUEST_TIMEOUT).await?);
-            exchange = stepped;
+            let received = router.request(heir.node, route, &request, REQUEST_TIMEOUT).await?;
+            let deadline = R::uptime() + SPACE_WAIT;
+            while !room.take(received.len() as u64) {
+                if R::uptime() >= deadline {
+                    return Ok(false);
+                }
+                R::sleep(SPACE_POLL).await;
+            }
+            (exchange, response) = (stepped, Some(received));
         }
     }
 }

@@ -177,7 +177,7 @@ impl VolumeGuard {
     /// before it has the keys.
     ///
     /// # Errors
-    /// Fails if `heir` does not reply or the data layer fails. Start over with [`VolumeGuard::salvage`].
+    /// Fails if `heir` does not reply, or the data layer fails or lacks space. Start over with [`VolumeGuard::salvage`].
     pub fn refill<'a, R: Runtime>(
         &'a self,
         router: &'a MstRouter,
@@ -186,7 +186,7 @@ impl VolumeGuard {
         heir: ReplicaRecord,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            RestoredTable::open::<R>(data, group, me).await?.copy_from::<R>(router, heir).await
+            RestoredTable::open::<R>(data, group, me).await?.copy_to_disk::<R>(router, heir).await
         })
     }
 

@@ -14,8 +14,8 @@ use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::answering::Probes;
 use super::backlog::{Backlog, Number};
+use super::probes::Probes;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
 use super::wildcard::Wildcard;

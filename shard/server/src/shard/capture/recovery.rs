@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::inbox::{CaptureInbox, writing_role};
 use super::known::{Verdict, judge};
+use super::probes::REPLY_TIMEOUT;
 use super::publishers::{Published, Request};
 use crate::cluster::capture::Capture;
 use crate::ntp::unix_ms;
@@ -29,8 +30,6 @@ use crate::shard::handler::RequestHandler;
 const CONCURRENT_KEYS: usize = 8;
 /// Size in bytes of the replies of one cache, beyond which the oldest are dropped.
 const REPLY_BYTES: usize = 16 << 20;
-/// Enough for the largest value at 1 Mbit/s.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often the samples of withdrawn keys are requested again.
 const WITHDRAWN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after the state could not be read.
