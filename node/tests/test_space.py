@@ -180,8 +180,14 @@ def test_the_copy_of_a_divergent_replica_waits_for_space(tmp_path: Path) -> None
             until(lambda: "no space for a copy" in (small.directory / "log").read_text())
             assert "the disk is full" not in (small.directory / "log").read_text()
             other.unlink()
-            until(small.is_ready)
-            small.run("cluster", "check")
+
+            def is_equal() -> bool:
+                with small.command("cluster", "check") as check:
+                    check.communicate()
+                return check.returncode == 0
+
+            # The shard starts once more, for its new incarnation.
+            until(lambda: small.is_ready() and is_equal())
 
 
 @pytest.mark.needs("root")
