@@ -229,7 +229,6 @@ pub(super) enum Difference {
 }
 
 /// A key of either side.
-#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
 enum Pair {
     Wanted(Listed, Option<Content>),
     Extra(ObjectKey, Content),

@@ -87,7 +87,10 @@ impl Writer<'_> {
                 Ok(Transferred::Unsplit) => break,
                 Ok(Transferred::Dropped(now)) => match Rejected::if_early(key.clone(), now) {
                     Some(early) => early,
-                    None => return Ok(self.status.count_dropped(1)),
+                    None => {
+                        self.status.count_dropped(1);
+                        return Ok(());
+                    }
                 },
             };
             return self.postpone(rejected);
