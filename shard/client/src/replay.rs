@@ -23,7 +23,7 @@ impl GridClient {
     /// they reach back, so a value that has not changed for a long time may have none.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if the collection has no events; [`ClientError::Unknown`] if no complete reply arrives.
+    /// `UNSUPPORTED` if the collection has no events; [`crate::ClientError::Unknown`] if no complete reply arrives.
     pub async fn history(&self, collection: &CollectionName, key: &ObjectKey) -> Result<Vec<Event>> {
         self.history_of(collection, &key.object, &key.to_string()).await
     }
@@ -55,7 +55,7 @@ impl GridClient {
     /// Returns the change at a position, or `None` if the partition does not retain it.
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] if no complete reply arrives.
+    /// [`crate::ClientError::Unknown`] if no complete reply arrives.
     pub async fn change_at(
         &self,
         collection: &CollectionName,
