@@ -2,6 +2,8 @@
 //!
 //! The arguments are the endpoint and the collection. The assertions are in `test_agreement.py`.
 
+#![expect(clippy::print_stdout, reason = "the tests read the replies there")]
+
 use anyhow::Context;
 use odgm_shard_client::{Cache, Collection, GridClient, Result};
 use serde_json::{Value, json};
