@@ -53,9 +53,11 @@ async def cancelled_at(point: int, call: Awaitable[_T], *, late: bool = False, a
 @pytest.mark.parametrize("wanted", ["lock", "object"])
 async def test_a_cancelled_call_takes_nothing(grid: odgm.Grid, name: str, wanted: str) -> None:
     things = grid.create_collection(name, partitions=1)
-    things.put("order", "x")
     for late, again in itertools.product([False, True], repeat=2):
         for point in itertools.count():
+            # The node delays a job from its fourth delivery on.
+            things.delete("order")
+            things.put("order", "x")
             async with aio.connect(grid.session, timeout=30) as borrowed:
                 mine = borrowed.collection(name)
                 call: Awaitable[Any] = mine.lock("dock", ttl=600).acquire() if wanted == "lock" else mine.claim(ttl=600)
