@@ -242,9 +242,9 @@ impl Resolver<'_> {
             Some(captured) if captured == *key => {}
             // An id, or a stored key, keeps its spelling if it has a value.
             Some(captured) if key.entry.is_none() || is_stored_form => {
-                if self.has_value(collection, key).await? == Some(false)
-                    && (!is_stored_form || self.has_value(collection, &captured).await? == Some(true))
-                {
+                let is_own_name = self.has_value(collection, key).await? == Some(false)
+                    && (!is_stored_form || self.has_value(collection, &captured).await? == Some(true));
+                if is_own_name {
                     *key = captured;
                 }
             }
