@@ -172,7 +172,8 @@ mod tests {
                     }
                     let Some(early) = time_of(key).unwrap().checked_sub(second).map(Duration::from_secs)
                     else {
-                        return drop(target.insert(key.clone()));
+                        target.insert(key.clone());
+                        return;
                     };
                     let rejected = Rejected {
                         key: key.clone(),
