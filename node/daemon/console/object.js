@@ -7,7 +7,7 @@ import { deletion, editor } from "./editor.js";
 import { describeFile, fileDownload, isFile } from "./file.js";
 import { bytes, PREVIEW_BYTES, preview, timestamp } from "./format.js";
 import { capturesOf, ownName } from "./names.js";
-import { series } from "./series.js";
+import { hasSamples, series } from "./series.js";
 import { isWhole, read } from "./stored.js";
 import { display, download } from "./value.js";
 
@@ -31,7 +31,8 @@ export function object(context) {
     const named = { ...context, captures };
     fill(name, heading(named, key));
     const stored = await read(context, key);
-    if (!stored && !entry && captures?.some(({ series }) => series)) {
+    // A read of a series returns its newest sample. A lock or a file in its collection has no samples.
+    if (!entry && captures?.some(({ series }) => series) && (!stored || (await hasSamples(context, key)))) {
       past.remove();
       return fill(value, series(context, key));
     }

@@ -40,6 +40,12 @@ function read({ session, collection, signal }, key, seconds, intervals, of) {
   return readRecords(of === undefined ? path : `${path}&of=${encodeURIComponent(of)}`, signal);
 }
 
+/** @type {(context: Context, key: string) => Promise<boolean>} */
+export async function hasSamples({ session, collection, signal }, key) {
+  const path = url([session.root, collection, "*", key], { _time: "[..]", keys: 1, limit: 1 });
+  return (await readRecords(path, signal)).length > 0;
+}
+
 /** @type {(records: any[], title: string, start: number, end: number) => import("./dom.js").Child} */
 function draw(records, title, start, end) {
   const all = records.map(({ time, value }) => ({ time: Date.parse(time), ...JSON.parse(value) })).filter(({ count }) => count);

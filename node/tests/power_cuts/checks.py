@@ -113,7 +113,7 @@ def read_consistent(session: zenoh.Session, partition: Partition) -> Recovered:
 
 def _check_history(session: zenoh.Session, partition: Partition, values: dict[str, str], revision: int) -> None:
     packs = _query(session, f"odgm/@ev/{partition.path}/**", "pack=1").samples
-    events = [event for pack in packs for event in _decode.pack(pack, 3)]
+    events = [event for pack in packs for event in _decode.pack(pack, 1)]
     revisions = [event.revision for event in events]
     is_complete = events and revisions == list(range(revisions[0], revisions[-1] + 1)) and revisions[-1] >= revision
     require(is_complete, f"{partition.path} at revision {revision} has a gap in its history: {revisions}")
