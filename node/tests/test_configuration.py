@@ -7,7 +7,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import DEADLINE, Node, free_port, prepare_cluster, running, until
+from nodes import DEADLINE, PROGRAM, Node, free_port, prepare_cluster, running, until
 
 
 def edit(node: Node, **trucks: object) -> None:
@@ -105,6 +105,27 @@ def test_placeholders_are_expanded_unless_data_has_the_literal_path(tmp_path: Pa
         assert grid.collection("default").get("a")
     log = (node.directory / "log").read_text()
     assert "literal name" in log and "read odgm.yaml" in log and "#enough" not in log
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        {"access": {"users": {"alice": {"password": "long enough", "roles": ["${GIVEN}"]}}}},
+        {"access": {"users": {"alice": {"password": "long enough", "roles": {"${OTHER}": "${GIVEN}"}}}}},
+        {"zenoh": {"listen": ["${GIVEN}"]}},
+        {"zenoh": {"listen": "${GIVEN}"}},
+        {"zenoh": {"config": {"queries_default_timeout": "${GIVEN}"}}},
+        {"node": {"name": "a ${GIVEN}"}},
+        {"limits": {"value_bytes": "${GIVEN}"}},
+        {"collections": [{"name": "${GIVEN}"}]},
+        {"collections": [{"name": "things", "replication": "${GIVEN}"}]},
+    ],
+)
+def test_errors_show_placeholders_instead_of_their_values(tmp_path: Path, mistake: dict[str, object]) -> None:
+    (file := tmp_path / "odgm.yaml").write_text(json.dumps(mistake))
+    command = [PROGRAM, "config", "check", "--config", file]
+    done = subprocess.run(command, env={"GIVEN": "Hunter2 horse"}, capture_output=True, text=True, check=False)
+    assert done.returncode and "${GIVEN}" in done.stderr and "hunter2" not in (done.stdout + done.stderr).lower()
 
 
 def test_systemd_learns_that_the_node_is_ready_and_alive(tmp_path: Path) -> None:

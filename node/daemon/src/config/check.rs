@@ -16,6 +16,7 @@ use super::convert::ORDINAL;
 use super::endpoints::{MUTUAL_TLS, is_encrypted, is_endpoint, is_loopback, mutual_tls_slip};
 use super::error::Fault;
 use super::memory::BACKLOG;
+use super::placeholders::Expansions;
 use super::provenance::Provenance;
 use super::{
     Compression, ConfigErrors, Configuration, DataBackend, FixedRoles, LogBackend, Period, Size,
@@ -70,7 +71,8 @@ impl Configuration {
     /// Returns all invalid values, each with the allowed values.
     pub fn validate(&self) -> Result<(), ConfigErrors> {
         let figment = Figment::from(Serialized::defaults(self));
-        let provenance = Provenance::new(&figment, None);
+        let expansions = Expansions::default();
+        let provenance = Provenance::new(&figment, None, &expansions);
         let wrong: Vec<_> = self
             .check()
             .into_iter()

@@ -9,7 +9,7 @@ use figment::value::Value;
 use super::document::{self, Document};
 use super::error::json;
 use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
-use super::placeholders::Placeholders;
+use super::placeholders::{Expansions, Placeholders};
 use super::provenance::Provenance;
 use super::secret::shown_setting;
 use super::{ConfigError, ConfigErrors, Configuration, MemoryLimit, ReloadedAccess, slips};
@@ -90,8 +90,8 @@ impl Configuration {
     ) -> Result<LoadedConfiguration, ConfigErrors> {
         let mut layers = Merged::read(file, environment, settings)?;
         let mut wrong = layers.check_ignored();
-        let Merged { figment, file, mut warnings, .. } = layers;
-        let provenance = Provenance::new(&figment, file.as_ref());
+        let Merged { figment, file, mut warnings, expansions, .. } = layers;
+        let provenance = Provenance::new(&figment, file.as_ref(), &expansions);
         let refused = |error: &figment::Error| ConfigErrors::from(provenance.refused(error));
         let mut merged = figment.find_value("").map_err(|error| refused(&error))?;
         let mut config: Configuration = document::read(&mut merged).map_err(|error| refused(&error))?;
@@ -141,6 +141,7 @@ struct Merged {
     /// The environment variables that set no key.
     ignored: Vec<(String, String)>,
     warnings: Vec<String>,
+    expansions: Expansions,
 }
 
 impl Merged {
@@ -180,7 +181,7 @@ impl Merged {
         }
         ignored.retain(|(name, _)| !placeholders.used.contains(name));
         warnings.append(&mut placeholders.warnings);
-        Ok(Merged { figment, shape, file, ignored, warnings })
+        Ok(Merged { figment, shape, file, ignored, warnings, expansions: placeholders.expansions })
     }
 
     /// Returns an error for each ignored variable that was meant to protect a port, and warns about the others.

@@ -5,10 +5,13 @@ use std::path::Path;
 
 use figment::value::Value;
 
+use super::error::at;
+
 /// The ends of the keys whose values are paths.
 const PATHS: [&str; 6] = ["_file", "_dir", "cert", "_certificate", ".key", "_private_key"];
 /// The ends of the keys whose values may contain any text. They are expanded only as a whole.
 const FREE_TEXTS: [&str; 3] = ["password", "definition", ".path"];
+const SHORTEST_SECRET: usize = 6;
 
 /// Converts the text of a variable to the type of the key.
 pub(super) type Convert<'a> = &'a dyn Fn(&[String], &str) -> Value;
@@ -18,6 +21,55 @@ pub(super) struct Placeholders {
     /// The names that were expanded.
     pub(super) used: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
+    pub(super) expansions: Expansions,
+}
+
+/// What the placeholders were replaced with, so that errors can show them as they were written.
+#[derive(Default)]
+pub(super) struct Expansions(Vec<Expansion>);
+
+struct Expansion {
+    path: Vec<String>,
+    written: String,
+    value: Value,
+}
+
+impl Expansions {
+    /// Returns the value at a path with its placeholders. A later layer may have replaced or moved them.
+    pub(super) fn restore(&self, path: &[String], value: &Value) -> Value {
+        let is_source = |it: &&Expansion| {
+            path.strip_prefix(it.path.as_slice()).and_then(|below| at(&it.value, below)) == Some(value)
+                || (it.value == *value && value.as_str().is_some())
+        };
+        let inner = |name: String, value: &Value| self.restore(&[path, &[name]].concat(), value);
+        match (self.0.iter().rfind(is_source), value) {
+            (Some(expansion), _) => expansion.written.as_str().into(),
+            (None, Value::Dict(tag, fields)) => Value::Dict(
+                *tag,
+                fields.iter().map(|(name, it)| (name.clone(), inner(name.clone(), it))).collect(),
+            ),
+            (None, Value::Array(tag, items)) => Value::Array(
+                *tag,
+                items.iter().enumerate().map(|(number, it)| inner(number.to_string(), it)).collect(),
+            ),
+            (None, _) => value.clone(),
+        }
+    }
+
+    /// Replaces the expanded texts in a message. A short one counts only in quotes, because it may be part of a word.
+    pub(super) fn conceal(&self, mut message: String) -> String {
+        for Expansion { written, value, .. } in &self.0 {
+            let texts =
+                value.as_array().unwrap_or(std::slice::from_ref(value)).iter().filter_map(Value::as_str);
+            for text in texts {
+                message = message.replace(&format!("{text:?}"), &format!("{written:?}"));
+                if text.len() >= SHORTEST_SECRET {
+                    message = message.replace(text, written);
+                }
+            }
+        }
+        message
+    }
 }
 
 impl Placeholders {
@@ -26,6 +78,7 @@ impl Placeholders {
             variables: variables.iter().cloned().collect(),
             used: BTreeSet::new(),
             warnings: Vec::new(),
+            expansions: Expansions::default(),
         }
     }
 
@@ -46,7 +99,12 @@ impl Placeholders {
                 items.iter_mut().enumerate().try_for_each(|(at, value)| inner(at.to_string(), value))
             }
             Value::String(_, text) if text.contains("${") || text.starts_with('~') => {
-                *value = self.expand_text(path, text, convert).map_err(|problem| (path.to_vec(), problem))?;
+                let written = std::mem::take(text);
+                *value =
+                    self.expand_text(path, &written, convert).map_err(|problem| (path.to_vec(), problem))?;
+                if written.contains("${") {
+                    self.expansions.0.push(Expansion { path: path.to_vec(), written, value: value.clone() });
+                }
                 Ok(())
             }
             Value::String(_, text)

@@ -6,6 +6,7 @@ use figment::value::Value;
 use super::ConfigError;
 use super::document::Document;
 use super::error::{at, dotted, explain, is_unknown_key, json};
+use super::placeholders::Expansions;
 use super::secret::{hidden, hidden_if_misplaced, shown_path};
 
 /// The merged layers and the configuration file.
@@ -13,11 +14,12 @@ pub(super) struct Provenance<'a> {
     figment: &'a Figment,
     merged: Option<Value>,
     file: Option<&'a Document>,
+    expansions: &'a Expansions,
 }
 
 impl<'a> Provenance<'a> {
-    pub(super) fn new(figment: &'a Figment, file: Option<&'a Document>) -> Self {
-        Provenance { figment, merged: figment.find_value("").ok(), file }
+    pub(super) fn new(figment: &'a Figment, file: Option<&'a Document>, expansions: &'a Expansions) -> Self {
+        Provenance { figment, merged: figment.find_value("").ok(), file, expansions }
     }
 
     /// Builds an error for a key that was deserialized successfully.
@@ -46,8 +48,13 @@ impl<'a> Provenance<'a> {
             .map(|metadata| metadata.name.to_string());
         let file = self.file.filter(|file| file.source() == source.as_deref());
         let source = file.map_or(source, |file| file.place(path));
-        let value = found.map(|value| json(&shown(value)));
-        ConfigError { key: dotted(&shown_path(path)), value, source, problem }
+        let value = found.map(|value| json(&shown(&self.expansions.restore(path, value))));
+        ConfigError {
+            key: dotted(&shown_path(path)),
+            value,
+            source,
+            problem: self.expansions.conceal(problem),
+        }
     }
 
     fn find(&self, path: &[String]) -> Option<&Value> {
