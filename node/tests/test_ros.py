@@ -155,6 +155,26 @@ def test_a_node_replaces_the_router(robot: list[str], tmp_path: Path) -> None:
         until(lambda: listener("history", "latched/map") == ["floor1"])
 
 
+@pytest.mark.parametrize("root", ["odgm", "site"])
+def test_a_site_that_connects_to_a_robots_node_does_not_stop_its_ros(robot: list[str], tmp_path: Path, root: str) -> None:
+    own, sites = as_router(Node(tmp_path, "robot")), prepare_cluster(tmp_path)
+    own.config["collections"] = []
+    for site in joined(sites):
+        site.config["cluster"]["root"] = root
+        site.config["zenoh"]["connect"][0] = own.endpoint
+    with running(sites), own:
+        if root == "site":
+            until(own.is_ready)
+        else:
+            until(lambda: "is not serving clients" in (own.directory / "log").read_text())
+            until(lambda: "cluster.root" in own.run("get", "default/a", code=1))
+        with Ros([]) as talker, Ros([]) as listener:
+            talker("publish", "latched/map", "floor1")
+            until(lambda: listener("history", "latched/map") == ["floor1"])
+            until(lambda: any(site.count("odgm_capture_stored_total", "latched") for site in sites))
+        assert own.is_ready() == (root == "site")
+
+
 def test_the_node_learns_of_publishers_that_started_before_it(robot: list[str], tmp_path: Path) -> None:
     node = as_router(Node(tmp_path))
     with Ros([]) as ros:

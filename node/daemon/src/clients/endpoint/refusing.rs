@@ -1,10 +1,10 @@
-//! The session of a node that has left the client network. It is connected to no other node, and refuses every
-//! request with the reason.
+//! The session of a node that has left the client network. It refuses every request with the reason, and passes
+//! none on. In `router` mode, it goes on routing the keys of other applications, such as ROS.
 
 use std::sync::Arc;
 
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_transport::options::SessionOptions;
+use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::session::{Declaration, Query, QueryHandler};
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{Error, KeyExpr, Result, Session};
@@ -22,8 +22,10 @@ pub(super) struct RefusingSession {
 
 impl RefusingSession {
     pub(super) async fn open(mut options: SessionOptions, root: &str, reason: &str) -> Result<Self> {
-        options.connect.clear();
-        options.set("scouting", json!({"multicast": {"enabled": false}, "gossip": {"enabled": false}}));
+        if options.mode != Mode::Router {
+            options.connect.clear();
+            options.set("scouting", json!({"multicast": {"enabled": false}, "gossip": {"enabled": false}}));
+        }
         options.set("access_control", deny_forwarding(root));
         let session = ZenohSession::open(&options, "refusing").await?;
         let mut declared = Vec::new();
