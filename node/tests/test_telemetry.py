@@ -1,5 +1,6 @@
 """The mirrors of a robot, which no operator attends: slow links, new disks, wrong clocks and refused values."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -8,7 +9,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import DEADLINE, Node, Proxy, until
+from nodes import DEADLINE, Node, Proxy, running, until
 from test_sync_in_the_field import WRONG_CLOCK, contents, started
 
 
@@ -133,3 +134,21 @@ def test_syncs_and_mirrors_share_one_connection_also_after_an_outage(tmp_path, p
             assert onboard.synced(things.name, wait=DEADLINE)
             assert contents(things) == dict.fromkeys(["a", "b", "r7"], turn)
             until(lambda: proxy.connections == 1)
+
+
+def test_an_outage_of_the_target_extends_no_deadline(tmp_path: Path) -> None:
+    main, spare = Node(tmp_path, "main"), Node(tmp_path, "spare")
+    with running([main, spare]), odgm.connect(main.endpoint) as here, odgm.connect(spare.endpoint) as there:
+        source, target = here.create_collection("leases", partitions=1), there.collection("leases")
+        source.put("first", 1)
+        main.set_site(spare.endpoint)
+        main.run("mirror", "leases", "--to", "site", "--once")
+        with main.command("mirror", "leases", "--to", "site") as mirror, contextlib.ExitStack() as stack:
+            stack.callback(mirror.kill)
+            source.put("second", 2)
+            until(lambda: target.get("second"))
+            with spare.frozen():
+                source.put("lease", 3, ttl=600)
+                time.sleep(6)
+            deadline = source.get("lease").expires
+            until(lambda: (copy := target.get("lease")) and (copy.expires - deadline).total_seconds() < 3)

@@ -31,6 +31,15 @@ impl Batch {
         self.writes.values().any(|(_, write)| write.value.is_some() && time_of(&write.key).is_some())
     }
 
+    /// Returns the puts with a deadline of their own. That of a sample follows from its time.
+    pub(super) fn with_deadlines(&self) -> Batch {
+        let has_deadline =
+            |write: &Write| write.expiry_ms > 0 && write.value.is_some() && time_of(&write.key).is_none();
+        let writes = self.writes.iter().filter(|(_, (_, write))| has_deadline(write));
+        let writes: BTreeMap<_, _> = writes.map(|(key, write)| (key.clone(), write.clone())).collect();
+        Batch { added: writes.len(), bytes: writes.values().map(|(_, write)| write.size()).sum(), writes }
+    }
+
     /// Returns whether a write can be added. It cannot follow the delete of its object.
     pub(super) fn accepts(&self, write: &Write) -> bool {
         let own = ObjectKey { object: write.key.object.clone(), entry: None };

@@ -12,6 +12,7 @@ use odgm_shard_protocol::protocol::refusal::repartitioning;
 use odgm_shard_protocol::protocol::reply::decode_txn;
 use odgm_shard_protocol::protocol::{Body, Code, Plane, Refusal, bulk, pack};
 use odgm_storage_base::unpoisoned::Unpoisoned;
+use odgm_transport::link::longest_way;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +33,10 @@ const BUFFERED_BYTES: usize = 32 << 20;
 const OBJECT_BYTES: usize = 24 << 20;
 /// Maximum number of transactions in flight. More would only wait on the nodes, and time out there.
 const IN_FLIGHT: usize = 32;
+/// By how much a transaction may extend its deadlines, beyond the time of its transfer.
+const DEADLINE_TOLERANCE: Duration = Duration::from_secs(2);
+/// How often they are written before a target that is always slow keeps them.
+const DEADLINE_ATTEMPTS: usize = 3;
 
 /// Writes to a collection in bulk. The writes of each partition are applied in the order of the calls. Nothing
 /// is certain to be stored before [`Loader::flush`] returns. After an error, create a new loader.
@@ -268,7 +273,7 @@ impl Target {
             let split = (partitions != self.partitions).then(|| batch.split(self.partitioner, partitions));
             let whole = split.is_none().then_some((&lane, batch));
             for (partition, part) in split.iter().flatten().chain(whole) {
-                match self.store(*partition, part, None).await {
+                match self.store_on_time(*partition, part).await {
                     Err(error) if error.is_misdirected() => {
                         retry.after(Some(repartitioning())).await.map_err(|_| error)?;
                         continue 'layouts;
@@ -278,6 +283,24 @@ impl Target {
             }
             return Ok(());
         }
+    }
+
+    /// Stores a batch. Its times to live count from the moment at which the target applies it, so after a delay the keys
+    /// with deadlines are written again.
+    async fn store_on_time(&self, partition: Partition, batch: &Batch) -> Result<()> {
+        let mut late = None;
+        for _ in 0..DEADLINE_ATTEMPTS {
+            let (started, batch) = (Instant::now(), late.as_ref().unwrap_or(batch));
+            self.store(partition, batch, None).await?;
+            if self.options.per_key || started.elapsed() <= DEADLINE_TOLERANCE + longest_way(batch.bytes()) {
+                break;
+            }
+            late = Some(batch.with_deadlines()).filter(|late| late.len() > 0);
+            if late.is_none() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The `expiry_ms` of the write is a time to live.
@@ -307,7 +330,7 @@ impl Target {
     async fn store(&self, partition: Partition, batch: &Batch, takeover: Option<Takeover>) -> Result<()> {
         let options = self.client.options();
         // A transfer over a slow link must be able to finish within one attempt.
-        let attempt = options.attempt + odgm_transport::link::longest_way(batch.bytes());
+        let attempt = options.attempt + longest_way(batch.bytes());
         let client = self.client.with_timeouts(options.deadline.max(attempt), attempt);
         if self.options.per_key {
             let writes = batch.writes_at(SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis));
