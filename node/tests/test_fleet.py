@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import json
 import shutil
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -141,6 +142,41 @@ def test_reports_and_removals_survive_a_restart(site: Node) -> None:
             assert grid.admin("fleet/r7", "remove", rid="once") == {"removed": "r7", "id": ID, "syncs": 1}
         assert "NOT_FOUND" in site.run("fleet", "remove", "r7", code=1)
         assert "odgm_fleet" not in site.http("/metrics")
+
+
+@pytest.mark.parametrize("copy", ["backup", "stopped backup", "standby"])
+def test_a_copy_of_the_site_awaits_the_robots_that_are_offline(site: Node, tmp_path: Path, copy: str) -> None:
+    spare, online, offline = Node(tmp_path, "spare"), Node(tmp_path, "online"), Node(tmp_path, "offline")
+    wait, file = ("fleet", "wait", "twins/all:speed", "--timeout=2s"), str(tmp_path / "site.backup")
+    site.run("put", "twins/all:speed", "1")
+    with running([spare, online, offline]), connect(site) as session:
+        for robot in online, offline:
+            robot.set_site(site.endpoint)
+            sync(robot)
+            robot.set_site(spare.endpoint)
+        deliver(session, "twins/all:", name="retired")
+        site.set_site(spare.endpoint)
+        if copy == "standby":
+            site.run("mirror", "twins", "--to", "site", "--standby", "--once")
+        site.run("fleet", "remove", "retired")
+        if copy == "standby":
+            site.run("mirror", "twins", "--to", "site", "--standby", "--once")
+            assert listed(spare) == []
+            spare.run("collection", "promote", "twins")
+        else:
+            if copy == "stopped backup":
+                assert site.stop() == 0
+            source = ["--data", site.directory / "data"] if copy == "stopped backup" else ["--connect", site.endpoint]
+            subprocess.run([PROGRAM, "backup", *source, file], check=True, capture_output=True)
+            spare.run("restore", file, "--only", "twins")
+        spare.kill()
+        with running([spare]):
+            assert listed(spare) == [("offline", ["all:"]), ("online", ["all:"])]
+            spare.run("put", "twins/all:speed", "2")
+            sync(online)
+            assert "1 of 2 robots within 2s (--timeout); missing: offline" in spare.run(*wait, code=1)
+            sync(offline)
+            assert len(spare.run(*wait)["synced"]) == 2
 
 
 def test_invalid_and_forged_reports_change_no_robot(site: Node, tmp_path: Path) -> None:

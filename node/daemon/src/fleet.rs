@@ -6,25 +6,28 @@
 mod clones;
 mod record;
 mod register;
+mod roster;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
 use odgm_shard_server::cluster::map::{FLEET_FORMAT, FLEET_OBJECT};
 use odgm_shard_server::cluster::{ClusterMap, formats, records};
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
-use odgm_shard_server::state::{Command, ObjectView, Operation, Outcome, Selection};
+use odgm_shard_server::state::{Command, ObjectView, Operation, Outcome, Selection, Step};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use self::record::Record;
+pub(crate) use self::record::Record;
 use self::register::{Register, Scope};
+pub(crate) use self::roster::Adoption;
 use crate::clients::endpoint::{ClientEndpoint, refuse};
 use crate::clients::request;
 use crate::member::Member;
@@ -89,7 +92,12 @@ impl Fleet {
 
     /// Returns the robots. Like the next two methods, it fails unless this node serves the system shard.
     pub(crate) fn robots(&self) -> Result<Vec<Robot>, Refusal> {
-        self.with(|register| register.robots(self.member.now()))
+        let map = self.member.records();
+        let is_open = |wanted: &str| {
+            let mut all = map.collections.iter();
+            all.any(|(name, it)| name.as_str() == wanted && it.record.role() != CollectionRole::Standby)
+        };
+        self.with(|register| register.robots(self.member.now(), is_open))
     }
 
     /// Returns the keys in the system shard of the syncs that `robot` lists.
@@ -100,6 +108,34 @@ impl Fleet {
     /// Forgets the syncs whose keys the caller has deleted from the system shard.
     pub(crate) fn forget(&self, keys: &[ObjectKey]) -> Result<(), Refusal> {
         self.with(|register| register.remove(keys))
+    }
+
+    /// Applies and stores changes of the roster of another site.
+    pub(crate) async fn adopt(
+        &self,
+        system: &SystemShard,
+        collection: &str,
+        Adoption { add, forget }: Adoption,
+    ) -> Result<(), Refusal> {
+        if !may_store(&self.member.records()) {
+            return Err(Refusal::new(
+                Code::Unsupported,
+                "robots are adopted only once the upgrade is finalized",
+            ));
+        }
+        let turn = self.writing.lock().await;
+        let is_forgotten =
+            |it: &&Record| it.is_adopted && it.collection == collection && forget.contains(&it.name());
+        let keys: Vec<_> =
+            self.with(|register| register.records().filter(is_forgotten).map(Record::key).collect())?;
+        if !keys.is_empty() {
+            write(system, keys.iter().map(|key| Step::Delete { key: key.clone() }).collect()).await?;
+            self.forget(&keys)?;
+        }
+        let (now, unix_ms) = (self.member.now(), unix_ms(CoreRuntime::wall_clock()));
+        self.with(|register| add.into_iter().try_for_each(|record| register.adopt(record, now, unix_ms)))??;
+        drop(turn);
+        self.store(system, Scope::Changed).await
     }
 
     /// Stores the last reports, for a node that is about to stop.
@@ -142,6 +178,20 @@ impl Fleet {
     fn accept(&self, plane: &str, query: &Query) -> Result<Sample, Refusal> {
         let path = query.key.as_str().strip_prefix(plane).unwrap_or_default();
         let payload = query.payload.as_deref().unwrap_or_default();
+        let reply = |payload: Bytes| Sample {
+            key: query.key.clone(),
+            payload: Some(payload),
+            encoding: String::new(),
+            attachment: None,
+            timestamp: None,
+        };
+        let given = parameters::pairs(&query.parameters).unwrap_or_default();
+        if payload.is_empty() && given.get("op").is_some_and(|op| op == "list") {
+            let (collection, known) = (CollectionName::parse(path)?, given.get("unless").map(String::as_str));
+            let roster =
+                self.with(|register| roster::list(register.records(), collection.as_str(), known))?;
+            return Ok(reply(roster.to_string().into()));
+        }
         let record = Record::parse(path, payload, unix_ms(CoreRuntime::wall_clock()))?;
         if !self.member.records().collections.keys().any(|name| name.as_str() == record.collection) {
             let code = if self.member.awaits_collection(&record.collection) {
@@ -154,14 +204,7 @@ impl Fleet {
         if self.with(|register| register.insert(record, self.member.now()))?? {
             self.added.notify_one();
         }
-        let payload = Some(Bytes::new());
-        Ok(Sample {
-            key: query.key.clone(),
-            payload,
-            encoding: String::new(),
-            attachment: None,
-            timestamp: None,
-        })
+        Ok(reply(Bytes::new()))
     }
 
     /// Stores the records as they become due. Without robots, it sets no timer.
@@ -192,18 +235,29 @@ impl Fleet {
     }
 
     /// Cancel-safe: a record stays due until its write is acknowledged.
-    async fn store(&self, system: &SystemShard, scope: Scope) -> anyhow::Result<()> {
+    async fn store(&self, system: &SystemShard, scope: Scope) -> Result<(), Refusal> {
         let _turn = self.writing.lock().await;
         let due = self.with(|register| register.unstored(scope, self.member.now()))?;
         for batch in due.chunks(BATCH) {
-            let then = batch.iter().map(|record| records::put::<Record>(record.key(), record)).collect();
-            let operation = Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() };
-            let outcome = system.raft.write(Command { rid: None, operation }).await?;
-            anyhow::ensure!(matches!(outcome, Outcome::Txn(_)), "unexpected outcome: {outcome:?}");
+            write(system, batch.iter().map(|record| records::put::<Record>(record.key(), record)).collect())
+                .await?;
             self.with(|register| register.mark_stored(batch))?;
         }
         Ok(())
     }
+}
+
+async fn write(system: &SystemShard, then: Vec<Step>) -> Result<(), Refusal> {
+    let operation = Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() };
+    match system.raft.write(Command { rid: None, operation }).await? {
+        Outcome::Txn(_) => Ok(()),
+        outcome => Err(Refusal::new(Code::Internal, format!("unexpected outcome: {outcome:?}"))),
+    }
+}
+
+/// Returns the roster of a collection, from the records of a stopped node.
+pub(crate) fn roster_in(records: &[Record], collection: &str) -> serde_json::Value {
+    roster::list(records.iter(), collection, None)
 }
 
 fn may_store(map: &ClusterMap) -> bool {
@@ -211,7 +265,7 @@ fn may_store(map: &ClusterMap) -> bool {
 }
 
 /// Skips a record that cannot be parsed: the next report of its robot replaces it.
-fn read(view: &ObjectView) -> odgm_shard_server::Result<Vec<Record>> {
+pub(crate) fn read(view: &ObjectView) -> odgm_shard_server::Result<Vec<Record>> {
     let selection = Selection::new([vec![FLEET_OBJECT, "*"]]);
     let mut found = Vec::new();
     for row in view.list(&selection, None) {

@@ -33,6 +33,7 @@ pub use self::repair::{Repaired, repair};
 use crate::directory::abandoned_records;
 use crate::directory::identity::{Identity, Membership};
 use crate::directory::losses::{Loss, Losses};
+use crate::fleet;
 
 /// The replicas that were examined for damage, with a copy of those that have any.
 type Copies = Mutex<BTreeMap<GroupId, Option<Arc<Salvaged>>>>;
@@ -44,6 +45,7 @@ pub struct StoppedNode {
     pub map: ClusterMap,
     /// The record of this node.
     pub record: NodeRecord,
+    robots: Vec<fleet::Record>,
     /// Whether the records differed from those of the majority.
     is_quarantined: bool,
     identity: Identity,
@@ -63,6 +65,11 @@ impl StoppedNode {
     /// Returns the id of the node's cluster.
     pub fn cluster(&self) -> uuid::Uuid {
         self.membership.cluster
+    }
+
+    /// Returns the syncs and mirrors of robots with a collection, as `@fleet` lists them.
+    pub fn roster(&self, collection: &str) -> serde_json::Value {
+        fleet::roster_in(&self.robots, collection)
     }
 
     /// Locks a data directory and reads the records of its cluster.
@@ -92,15 +99,16 @@ impl StoppedNode {
         );
         let contents = read_contents(doctor).with_context(|| format!("failed to read {}", dir.display()))?;
 
+        let parse = |view: &ObjectView| Ok((ClusterMap::read(view)?, fleet::read(view)?));
         let read = salvage(&contents, system(membership.system_replica), scratch.path())
             .map_err(Into::into)
             .and_then(|copy| match &copy {
-                Some(salvaged) => {
-                    Ok(((ClusterMap::read(&ObjectView::new(salvaged.data().view()))?, false), copy))
+                Some(salvaged) => Ok(((parse(&ObjectView::new(salvaged.data().view()))?, false), copy)),
+                None => {
+                    read_records(&contents, membership.system_replica, parse).map(|records| (records, copy))
                 }
-                None => read_records(&contents, membership.system_replica).map(|records| (records, copy)),
             });
-        let ((map, is_quarantined), copy) =
+        let (((map, robots), is_quarantined), copy) =
             read.with_context(|| format!("failed to read the cluster records in {}", dir.display()))?;
         // An interrupted recovery may have changed the node id in the records, but never the replica id.
         let record =
@@ -113,6 +121,7 @@ impl StoppedNode {
         Ok(StoppedNode {
             map,
             record,
+            robots,
             is_quarantined,
             restore: RecoveryState::read(Arc::new(RealDisk), dir, identity.node)?,
             identity,

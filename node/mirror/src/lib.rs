@@ -14,6 +14,7 @@ mod end;
 mod fleet;
 pub mod presence;
 pub mod problem;
+pub mod roster;
 pub mod status;
 pub mod stored;
 mod subset;

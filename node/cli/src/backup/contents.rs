@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_node_mirror::roster::Roster;
 pub(crate) use odgm_shard_client::copy::Tally;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::collection::MAX_PARTITIONS;
@@ -33,6 +34,9 @@ pub(crate) struct Header {
     /// The ranges of keys that were unreadable in the data directory of a stopped node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<String>,
+    /// The robots of the collections that have any, by the name of the collection.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) robots: BTreeMap<String, Roster>,
 }
 
 /// The settings of a collection, as its node reported them. Only a node interprets them, so a backup also keeps those
@@ -95,7 +99,12 @@ impl Header {
             lineage: None,
             left_out: Vec::new(),
             lost: Vec::new(),
+            robots: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn add_robots(&mut self, collection: &str, roster: Roster) {
+        self.robots.extend((!roster.is_empty()).then(|| (collection.to_owned(), roster)));
     }
 
     pub(crate) fn add(&mut self, description: Settings, mut source: Source) {

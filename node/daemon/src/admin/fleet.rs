@@ -1,12 +1,17 @@
-//! `@admin/fleet/{robot}[/{collection}[/{prefix}]]?op=remove`: removes a retired robot, or one of its syncs.
+//! Changes the list of robots: removes a retired robot or one of its syncs, and adopts those of another site.
 
-use odgm_shard_protocol::protocol::Refusal;
+use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::transaction::Refused;
+use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::{Operation, Step};
 use serde_json::{Value, json};
 
+use super::configured_collections::missing_collection;
 use super::handles::AdminCall;
 use super::idempotent_request::{self, Changed, IdempotentRequest};
+use crate::fleet::Adoption;
 use crate::reports::fleet::{Robot, SHORT_ID};
 
 /// `subset` is `collection[/prefix]`, or empty for all syncs of the robot.
@@ -31,6 +36,24 @@ pub(super) async fn remove(call: AdminCall<'_>, robot: &str, subset: &str) -> Re
         let _ = fleet.forget(&keys);
     }
     Ok(reply)
+}
+
+/// Lists the robots of the backup or the source from which a collection is being filled.
+pub(super) async fn adopt(
+    AdminCall { admin, system, request }: AdminCall<'_>,
+    name: &str,
+) -> Result<Value, Refusal> {
+    let adoption = Adoption::parse(name, request.payload())?;
+    let map = ClusterMap::read(&system.raft.view())?;
+    let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
+    let (_, found) = found.ok_or_else(|| missing_collection(&map, &admin.member.config.collections, name))?;
+    if found.record.role() != CollectionRole::Standby && !found.record.is_restoring() {
+        return Err(Refusal::new(
+            Code::Conflict,
+            format!("collection {name} is neither a standby nor being restored"),
+        ));
+    }
+    admin.fleet.adopt(system, name, adoption).await.map(|()| json!({}))
 }
 
 /// Returns the robot with only the selected syncs. A whole id takes precedence, because robots choose their names.

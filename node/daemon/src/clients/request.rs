@@ -71,6 +71,10 @@ impl AdminRequest {
         self.parameters.get(name).map(String::as_str)
     }
 
+    pub(crate) fn payload(&self) -> &[u8] {
+        self.payload.as_deref().unwrap_or_default()
+    }
+
     /// Returns a hash of everything except the request id and the timeout, which is identical for all retries
     /// of a request.
     pub(crate) fn fingerprint(&self) -> String {

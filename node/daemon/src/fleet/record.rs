@@ -18,7 +18,7 @@ const KEY_CHARS: usize = 2 * NAME_CHARS + 1;
 
 /// The last report of one sync or mirror. The system shard stores it as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// The id of the robot.
     pub(super) robot: String,
     /// The id that the secret alone gives, if the robot is a clone with another one.
@@ -31,6 +31,9 @@ pub(super) struct Record {
     pub(super) received_unix_ms: u64,
     /// Whether the site has found that no report followed in time.
     pub(super) is_silent: bool,
+    /// Whether it comes from the [roster](super::roster) of another site, and no report has arrived here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_adopted: bool,
     pub(super) report: Report,
 }
 
@@ -53,7 +56,7 @@ impl Record {
             Refusal::parameter(format!("invalid report: {}", one_line(&error.to_string(), MAX_PROBLEM_CHARS)))
         })?;
         let secret = std::mem::take(&mut report.secret);
-        if secret.len() != DIGITS || !secret.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if !is_hash(&secret) {
             return Err(Refusal::parameter(format!("the secret of a report must be {DIGITS} hex digits")));
         }
         clean(&mut report);
@@ -64,14 +67,41 @@ impl Record {
             objects: objects.unwrap_or_default().to_owned(),
             received_unix_ms,
             is_silent: false,
+            is_adopted: false,
             report,
         })
     }
 
-    /// Returns the key in the system shard, which all reports of one sync share.
+    /// Returns the record without the state of its sync, which means nothing at another site.
+    pub(super) fn portable(&self) -> Record {
+        let (mut report, own) = (Report::default(), &self.report);
+        (report.name, report.version) = (own.name.clone(), own.version.clone());
+        (report.kind, report.direction, report.lineage) =
+            (own.kind.clone(), own.direction.clone(), own.lineage.clone());
+        Record { is_silent: true, is_adopted: true, report, ..self.clone() }
+    }
+
+    /// Checks a record of a roster, and returns what this site keeps of it.
+    pub(super) fn adopted_by(&self, collection: &str) -> Result<Record, Refusal> {
+        if !is_hash(&self.robot) || !is_hash(self.image()) {
+            return Err(Refusal::parameter(format!("the id of a robot must be {DIGITS} hex digits")));
+        } else if !self.objects.is_empty() {
+            ObjectId::parse(&self.objects)?;
+        }
+        let mut record = Record { collection: collection.to_owned(), ..self.portable() };
+        record.report.unix_ms = record.received_unix_ms;
+        clean(&mut record.report);
+        Ok(record)
+    }
+
+    /// Returns the name that all reports of one sync share.
+    pub(super) fn name(&self) -> String {
+        hash(&format!("{}/{}/{}/{}", self.robot, self.collection, self.objects, self.report.kind))
+    }
+
+    /// Returns the key in the system shard.
     pub(super) fn key(&self) -> ObjectKey {
-        let name = hash(&format!("{}/{}/{}/{}", self.robot, self.collection, self.objects, self.report.kind));
-        format!("{FLEET_OBJECT}/{name}").parse().expect("hex digits are a valid entry name")
+        format!("{FLEET_OBJECT}/{}", self.name()).parse().expect("hex digits are a valid entry name")
     }
 
     /// Returns the id that all robots with the same secret share.
@@ -88,8 +118,15 @@ impl Record {
     pub(super) fn differs_from(&self, other: &Record) -> bool {
         let [own, other] = [self, other].map(|record| {
             let it = &record.report;
-            let state =
-                (record.is_silent, it.lag_ms.is_some(), &it.problem, it.conflicts, it.refused, it.extra);
+            let state = (
+                record.is_silent,
+                record.is_adopted,
+                it.lag_ms.is_some(),
+                &it.problem,
+                it.conflicts,
+                it.refused,
+                it.extra,
+            );
             (
                 start_of(&it.lineage),
                 &it.name,
@@ -107,6 +144,10 @@ impl Record {
 /// Returns the part of a lineage that identifies one start of a node.
 pub(super) fn start_of(lineage: &str) -> &str {
     lineage.rsplit('.').next().unwrap_or_default()
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == DIGITS && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 pub(super) fn hash(text: &str) -> String {

@@ -15,7 +15,7 @@ use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::clones::Clones;
-use super::record::Record;
+use super::record::{Record, start_of};
 use crate::reports::fleet::{CONNECTED, Robot, SILENT, SyncStatus, UNKNOWN};
 
 /// A sync is silent after it has missed three reports.
@@ -80,6 +80,24 @@ impl Register {
     /// Adds or replaces the record of a sync, and returns whether the sync is new.
     pub(super) fn insert(&mut self, mut record: Record, now: Duration) -> Result<bool, Refusal> {
         self.clones.identify(&mut record)?;
+        self.put(record, now, Duration::ZERO)
+    }
+
+    /// Adds the record of another site, unless the same start of its robot has reported here. After another start, this
+    /// site may have given the id to a clone; that is identified again at its next report.
+    pub(super) fn adopt(&mut self, record: Record, now: Duration, unix_ms: u64) -> Result<(), Refusal> {
+        let has_reported = self.entries.get(&record.key()).is_some_and(|Entry { record: own, .. }| {
+            !own.is_adopted && start_of(&own.report.lineage) == start_of(&record.report.lineage)
+        });
+        let age = Duration::from_millis(unix_ms.saturating_sub(record.received_unix_ms));
+        if has_reported { Ok(()) } else { self.put(record, now, age).map(drop) }
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.entries.values().map(|entry| &*entry.record)
+    }
+
+    fn put(&mut self, record: Record, now: Duration, initial_age: Duration) -> Result<bool, Refusal> {
         let (key, bytes) = (record.key(), record.bytes());
         let earlier = self.entries.get(&key);
         let total = self.bytes - earlier.map_or(0, |entry| entry.bytes) + bytes;
@@ -89,8 +107,7 @@ impl Register {
         }
         let stored = earlier.and_then(|entry| entry.stored.clone());
         self.clones.note(&record);
-        let entry =
-            Entry { record: Arc::new(record), stored, bytes, known_since: now, initial_age: Duration::ZERO };
+        let entry = Entry { record: Arc::new(record), stored, bytes, known_since: now, initial_age };
         self.bytes = total;
         Ok(self.entries.insert(key, entry).is_none())
     }
@@ -143,9 +160,12 @@ impl Register {
     }
 
     /// Returns the robots, ordered by name and id. Each has the name in its newest report.
-    pub(super) fn robots(&self, now: Duration) -> Vec<Robot> {
+    /// Adopted syncs count only in the collections that `is_open` to robots.
+    pub(super) fn robots(&self, now: Duration, is_open: impl Fn(&str) -> bool) -> Vec<Robot> {
         let mut grouped = BTreeMap::<&str, Vec<&Entry>>::new();
-        for entry in self.entries.values() {
+        for entry in
+            self.entries.values().filter(|it| !it.record.is_adopted || is_open(&it.record.collection))
+        {
             grouped.entry(entry.record.robot.as_str()).or_default().push(entry);
         }
         let mut robots = Vec::new();

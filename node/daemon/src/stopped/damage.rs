@@ -8,7 +8,7 @@ use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, Replication};
 use odgm_shard_server::replication::raft::stopped::replay;
 use odgm_shard_server::replication::salvage::Salvaged;
-use odgm_shard_server::state::ObjectTable;
+use odgm_shard_server::state::{ObjectTable, ObjectView};
 use odgm_shard_server::supervision::Assigned;
 use odgm_shard_server::{Error, Result};
 use odgm_storage::composite::is_damage;
@@ -33,8 +33,9 @@ pub fn check(doctor: Doctor, dir: &Path) -> odgm_storage::Result<Report> {
             .insert(0, Finding::new(Severity::Damage, Part::Log, dir.join("log"), what, Remedy::ReplaceNode));
         return Ok(report);
     }
-    let records =
-        read_records(&contents, membership.system_replica).map(|(records, _)| records).unwrap_or_default();
+    let records = read_records(&contents, membership.system_replica, ClusterMap::read)
+        .map(|(records, _)| records)
+        .unwrap_or_default();
     for assigned in [system(membership.system_replica)].into_iter().chain(assigned_to(&records, node)) {
         if matches!(has_gap(&contents, assigned), Ok(true)) {
             let path = dir.join(format!("shards/{}-{}", assigned.group, assigned.replica));
@@ -72,13 +73,17 @@ pub(super) fn read_contents(doctor: Doctor) -> odgm_storage::Result<Contents> {
 }
 
 /// Returns the records, and whether their replica is quarantined.
-pub(super) fn read_records(contents: &Contents, replica: ReplicaId) -> anyhow::Result<(ClusterMap, bool)> {
+pub(super) fn read_records<T>(
+    contents: &Contents,
+    replica: ReplicaId,
+    read: impl FnOnce(&ObjectView) -> Result<T>,
+) -> anyhow::Result<(T, bool)> {
     let copy = contents.copy(stored(GroupId::SYSTEM), replica.0)?;
     let replayed = replay(&copy)?;
     if let Some(damage) = &replayed.log_damage {
         anyhow::bail!("{damage}");
     }
-    Ok((ClusterMap::read(&replayed.table.view())?, replayed.is_quarantined))
+    Ok((read(&replayed.table.view())?, replayed.is_quarantined))
 }
 
 pub(super) fn is_damaged(contents: &Contents, assigned: Assigned) -> Result<bool> {

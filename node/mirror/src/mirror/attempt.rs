@@ -18,6 +18,7 @@ use super::prepare::{Plan, Prepared, prepare};
 use crate::driver::release;
 use crate::fleet::{Reporter, report_obstacle};
 use crate::problem::{At, Problem, Retry, Side};
+use crate::roster;
 use crate::status::{now_unix_ms, steady_ms};
 
 /// Interval at which each partition is checked for missed changes: while the source changes, and at most.
@@ -61,7 +62,9 @@ fn prepare_and_run<'a>(
                 plan.driver.presence.set_active(true);
                 // The source of a standby is a site, not a robot.
                 let ended = match prepared.target.identity.role {
-                    CollectionRole::Standby => run.await,
+                    CollectionRole::Standby => {
+                        Box::pin(roster::follow([&prepared.source, &prepared.target], plan.driver, run)).await
+                    }
                     _ => {
                         Reporter {
                             robot: &prepared.source,

@@ -4,6 +4,7 @@ use std::io;
 
 use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
+use odgm_node_mirror::roster::{self, Roster};
 use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
 use odgm_shard_client::{ClientError, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
@@ -36,8 +37,9 @@ pub(super) async fn copy(
         let (name, description) = parse(&described)?;
         if described["restore"]["complete"] != false {
             let source = inspect(client, &name, description.partitions, &described).await?;
-            collections.push((name, description.partitions, source.incarnation.clone()));
+            collections.push((name.clone(), description.partitions, source.incarnation.clone()));
             backup.header.add(description, source);
+            backup.header.add_robots(name.as_str(), robots(client, &name).await);
         } else if names.is_empty() {
             backup.header.left_out.push(name.to_string());
         } else {
@@ -85,6 +87,20 @@ async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<V
         described.push(description::fetch(client, Some(name)).await?);
     }
     Ok(described)
+}
+
+/// Returns the robots of a collection. Its objects are worth a backup without them.
+async fn robots(client: &GridClient, name: &CollectionName) -> Roster {
+    let read = async {
+        match client.identity(name, None).await?.tag {
+            Some(_) => roster::read(client, name).await,
+            None => Ok(Roster::new()),
+        }
+    };
+    Box::pin(read).await.unwrap_or_else(|error| {
+        output::say(&format!("warning: the backup lacks the list of the robots of {name}: {error}"));
+        Roster::new()
+    })
 }
 
 fn parse(described: &Value) -> Result<(CollectionName, Settings), Failure> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use odgm_node_daemon::health::availability::listed;
 use odgm_node_daemon::stopped::{Holding, StoppedNode};
+use odgm_node_mirror::roster::Listed;
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::model::clock::deadline_after;
 use odgm_shard_protocol::model::series::Mark;
@@ -139,6 +140,9 @@ fn inspect(
             ));
         }
         header.add(serde_json::from_value(serde_json::json!(collection.definition()))?, source);
+        let name = collection.spec.name.as_str();
+        header
+            .add_robots(name, serde_json::from_value::<Listed>(node.roster(name))?.syncs.unwrap_or_default());
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));
     }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use odgm_node_mirror::roster::{self, Roster};
 use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::model::Ancestor;
@@ -186,6 +187,7 @@ impl Target {
 
     /// Applies the description, and opens the collection to clients.
     pub(super) async fn open(&self, client: &GridClient, backup: &Backup) -> Result<(), Failure> {
+        Box::pin(self.adopt_robots(client, backup)).await?;
         // A collection that existed keeps these.
         let update = self.description.without(&["replicas", "storage", "partition_by"]);
         let ancestor = self.ancestor(backup).map(|ancestor| json!(ancestor).to_string());
@@ -194,6 +196,27 @@ impl Target {
         );
         client.admin(&self.path(), Some("restored"), &parameters, Some(update.to_string().into())).await?;
         self.await_partitions(client, false).await
+    }
+
+    /// Lists the robots of the backup. They name the collection, so they would not find a copy with another name.
+    async fn adopt_robots(&self, client: &GridClient, backup: &Backup) -> Result<(), ClientError> {
+        let Some(robots) =
+            backup.header.robots.get(&self.source).filter(|_| self.source == self.name.as_str())
+        else {
+            return Ok(());
+        };
+        match roster::adopt(client, &self.name, robots, &Roster::new()).await {
+            Err(error)
+                if matches!(error.code(), Some(Code::InvalidParameter | Code::Unsupported | Code::Quota)) =>
+            {
+                output::say(&format!(
+                    "warning: the list of the robots of {} was not restored: {error}",
+                    self.name
+                ));
+                Ok(())
+            }
+            adopted => adopted,
+        }
     }
 
     /// Describes what the backup has of its source, so that syncs can tell its values from later ones.

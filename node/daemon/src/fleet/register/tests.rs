@@ -14,7 +14,7 @@ fn record(robot: usize, mut report: Value) -> Record {
 }
 
 fn first(register: &Register, seconds: u64) -> SyncStatus {
-    register.robots(at(seconds)).remove(0).syncs.remove(0)
+    register.robots(at(seconds), |_| true).remove(0).syncs.remove(0)
 }
 
 fn store(register: &mut Register, scope: Scope, seconds: u64) -> usize {
@@ -79,8 +79,22 @@ fn a_full_register_accepts_only_known_syncs_until_one_is_removed() {
         let refused = (0..=MAX_RECORDS).find(|robot| insert(&mut register, *robot).is_err()).unwrap();
         assert!(register.bytes <= MAX_BYTES);
         assert_eq!(insert(&mut register, 0), Ok(false));
-        let keys = register.keys_of(&register.robots(at(0))[0]);
+        let keys = register.keys_of(&register.robots(at(0), |_| true)[0]);
         register.remove(&keys);
         assert_eq!((keys.len(), insert(&mut register, refused)), (1, Ok(true)));
     }
+}
+
+#[test]
+fn an_adopted_sync_has_no_progress_and_yields_to_reports() {
+    let report = json!({"lineage": "a.1.first", "revisions": [7]});
+    let adopted = record(1, report.clone()).adopted_by("twins").unwrap();
+    let mut register = Register::default();
+    register.adopt(adopted.clone(), at(0), START_MS + 5000).unwrap();
+    let shown = first(&register, 0);
+    assert_eq!((shown.state.as_str(), shown.last_contact_ms, shown.revisions.len()), (SILENT, 5000, 0));
+    assert!(register.robots(at(0), |_| false).is_empty());
+    register.insert(record(1, report), at(1)).unwrap();
+    register.adopt(adopted, at(2), START_MS).unwrap();
+    assert_eq!(register.robots(at(2), |_| false)[0].syncs[0].revisions, [7]);
 }

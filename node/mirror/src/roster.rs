@@ -1,0 +1,122 @@
+//! Carries the list of a collection's robots to a copy of it, so that `odgm fleet` there also knows those that are offline.
+
+use std::collections::BTreeMap;
+
+use odgm_shard_client::{ClientError, GridClient, RawRequest};
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_protocol::protocol::{Body, Code};
+use odgm_transport::KeyExpr;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::driver::Driver;
+use crate::end::End;
+use crate::problem::Problem;
+
+/// The number of changes in one request, whose payload is limited to 64 KiB.
+const BATCH: usize = 24;
+
+/// The syncs and mirrors of robots, by names that nodes choose. Only nodes interpret them.
+pub type Roster = BTreeMap<String, Value>;
+
+/// A reply of `@fleet`.
+#[derive(Debug, Default, Deserialize)]
+pub struct Listed {
+    tag: String,
+    /// `None` if they have not changed, or the node cannot list them.
+    pub syncs: Option<Roster>,
+}
+
+/// Returns the roster of a collection on a node of version 0.4 or later. The former lists none.
+///
+/// # Errors
+/// As [`GridClient::send_raw`].
+pub async fn read(client: &GridClient, collection: &CollectionName) -> Result<Roster, ClientError> {
+    Ok(list(client, collection, None).await?.syncs.unwrap_or_default())
+}
+
+async fn list(
+    client: &GridClient,
+    collection: &CollectionName,
+    known: Option<&str>,
+) -> Result<Listed, ClientError> {
+    let key = KeyExpr::try_from(format!("{}/@fleet/{collection}", client.options().keys.root()))
+        .map_err(|error| ClientError::Invalid(error.to_string()))?;
+    let given = [("op", "list")].into_iter().chain(known.map(|tag| ("unless", tag)));
+    let parameters = given.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let request = RawRequest { key, collection: None, parameters, body: Body::default(), changes: false };
+    match Box::pin(client.send_raw(request)).await {
+        Err(error) if error.code() == Some(Code::InvalidParameter) => Ok(Listed::default()),
+        reply => serde_json::from_slice(&reply?.payload.unwrap_or_default())
+            .map_err(|error| ClientError::Malformed(format!("invalid list of robots: {error}"))),
+    }
+}
+
+/// Gives a standby, or a collection that is being restored, the robots of its source. Those that it has adopted
+/// earlier and that the source lacks are forgotten, if they are in `present`.
+///
+/// # Errors
+/// As [`GridClient::admin`].
+pub async fn adopt(
+    client: &GridClient,
+    collection: &CollectionName,
+    wanted: &Roster,
+    present: &Roster,
+) -> Result<(), ClientError> {
+    let differs =
+        |name: &String, sync: &Value| present.get(name).is_none_or(|it| it["report"] != sync["report"]);
+    let added =
+        Vec::from_iter(wanted.iter().filter(|(name, sync)| differs(name, sync)).map(|(_, sync)| sync));
+    let forgotten = Vec::from_iter(present.keys().filter(|name| !wanted.contains_key(*name)));
+    let additions = added.chunks(BATCH).map(|batch| json!({"add": batch}));
+    for body in forgotten.chunks(BATCH).map(|batch| json!({"forget": batch})).chain(additions) {
+        let path = format!("collections/{collection}");
+        Box::pin(client.admin(&path, Some("adopt"), &[], Some(body.to_string().into()))).await?;
+    }
+    Ok(())
+}
+
+/// Keeps the roster of a standby equal to that of its source while an attempt runs. No failure here affects the copy.
+pub(crate) async fn follow(
+    [source, target]: [&End; 2],
+    driver: &Driver,
+    attempt: impl Future<Output = Result<(), Problem>>,
+) -> Result<(), Problem> {
+    // Robots name the collection, so they would not find a copy with another name.
+    if source.name != target.name || [source, target].iter().any(|end| end.identity.tag.is_none()) {
+        return attempt.await;
+    }
+    let (mut known, mut has_failed) = (None, false);
+    let mut update = async || match Box::pin(copy(source, target, known.as_deref())).await {
+        Ok(tag) => (known, has_failed) = (Some(tag), false),
+        Err(error) if !std::mem::replace(&mut has_failed, true) => {
+            driver.status.note(format!("the standby does not get the list of robots: {error}"));
+        }
+        Err(_) => {}
+    };
+    if driver.once {
+        attempt.await?;
+        driver.stop.run_until_cancelled(update()).await;
+        return Ok(());
+    }
+    let repeat = async {
+        loop {
+            update().await;
+            tokio::time::sleep(driver.interval).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = attempt => ended,
+        never = repeat => never,
+    }
+}
+
+/// Returns the tag of the source's roster.
+async fn copy(source: &End, target: &End, known: Option<&str>) -> Result<String, ClientError> {
+    let Listed { tag, syncs } = list(&source.client, &source.name, known).await?;
+    if let Some(wanted) = syncs {
+        adopt(&target.client, &target.name, &wanted, &read(&target.client, &target.name).await?).await?;
+    }
+    Ok(tag)
+}
