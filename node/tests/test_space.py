@@ -11,7 +11,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import Node, prepare_cluster, running, until
+from nodes import PROGRAM, Node, prepare_cluster, running, until
 
 MIB = 1 << 20
 THINGS = {"name": "things", "partitions": 1}
@@ -60,6 +60,17 @@ def holds(things: odgm.Collection, source: Path) -> bool:
 def damage(file: Path, at: int) -> None:
     content = file.read_bytes()
     file.write_bytes(content[:at] + bytes(len(content[at:])))
+
+
+def size_of(directory: Path) -> int:
+    return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+
+
+def repair(node: Node) -> str:
+    data = node.directory / node.config["node"]["data_dir"]
+    done = subprocess.run([PROGRAM, "doctor", "--repair", "--data", data], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 def moment() -> str:
@@ -163,6 +174,41 @@ def test_a_damaged_replica_without_space_for_two_copies_is_rebuilt_in_place(tmp_
             until(lambda: "rebuilt the replica" in (small.directory / "log").read_text() and small.is_ready())
             small.run("cluster", "check")
             assert not [file for node in others for file in node.directory.glob("data/shards/1-*/snapshots/*")]
+
+
+@pytest.mark.needs("root")
+def test_a_checkpoint_that_is_set_aside_keeps_no_space_of_its_replica(tmp_path: Path) -> None:
+    node = single(tmp_path, events={"enabled": False})
+    with running([node]), odgm.connect(node.endpoint) as grid:
+        grid.collection("things").put_many({f"tile{number}": os.urandom(MIB // 2) for number in range(40)})
+        node.run("shard", "compact", "things/0")
+        node.stop()
+    [manifest] = node.directory.glob("data/shards/1-*/checkpoints/*/MANIFEST.odgm")
+    assert size_of(manifest.parent) > 20 * MIB
+    damage(manifest, at=-20)
+    repair(node)
+    assert 0 < size_of(node.directory / "data/damaged") < MIB
+
+
+@pytest.mark.needs("root")
+def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_path: Path) -> None:
+    node = single(tmp_path, events={"enabled": False})
+    node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    values = {f"tile{number}": os.urandom(MIB // 2) for number in range(200)}
+    with small_disk(node, 700) as disk:
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            grid.collection("things").put_many(values)
+            node.run("shard", "compact", "things/0")
+            node.run("shard", "snapshot", "things/0")
+            grid.collection("things").put("later", 1)
+            node.stop()
+        damage(max(disk.glob("data/shards/1-*/data/*/values/*"), key=os.path.getsize), at=-20_000)
+        other = fill(disk, 40)
+        assert "salvaged things/0 without a loss" in repair(node)
+        assert not list(disk.glob("data/damaged/shards/1-*/data"))
+        other.unlink()
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            assert {item.key: item.value for item in grid.collection("things").list()} == values | {"later": b"1"}
 
 
 @pytest.mark.needs("root")

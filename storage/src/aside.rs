@@ -1,9 +1,10 @@
 //! Quarantine for unusable files. They are moved to `damaged/`, under their original path, for later
 //! inspection.
 
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
-use crate::disk::dirs::sync_dir;
+use crate::disk::dirs::{list_if_exists, sync_dir};
 use crate::disk::{Disk, RealDisk};
 use crate::{Error, Result};
 
@@ -28,6 +29,28 @@ pub(crate) fn move_aside(dir: &Path, path: &Path) -> Result<String> {
     }
     path.parent().map_or(Ok(()), sync_dir)?;
     Ok(format!("moved {} to {}", path.display(), target.display()))
+}
+
+/// Like [`move_aside`], for a checkpoint. The files that it shares with its replica stay there alone, because a link in
+/// the quarantine would keep their space after the replica has replaced them.
+pub(crate) fn move_checkpoint_aside(dir: &Path, checkpoint: &Path) -> Result<String> {
+    if checkpoint.is_dir() {
+        linked_files(checkpoint)?.into_iter().try_for_each(|(path, _)| RealDisk.remove(&path))?;
+    }
+    move_aside(dir, checkpoint)
+}
+
+/// Returns the files below a directory that have further links, with their inodes.
+pub(crate) fn linked_files(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
+    let mut found = Vec::new();
+    for path in list_if_exists(dir)? {
+        match path.symlink_metadata() {
+            Ok(entry) if entry.is_dir() => found.extend(linked_files(&path)?),
+            Ok(entry) if entry.nlink() > 1 => found.push((path, entry.ino())),
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
 /// Durably removes a file, or a directory and its contents.

@@ -10,12 +10,13 @@ use crate::data::fjall::{FjallData, log_journal, salvage};
 use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
+use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::SalvagedLog;
 use crate::log::piece::Piece;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogPosition};
 use crate::snapshot::{SnapshotFile, checkpoints};
-use crate::{Error, Result};
+use crate::{Error, Result, aside};
 
 /// Bytes of rows in one batch, and of entries in one read.
 const BATCH_BYTES: u64 = 1 << 20;
@@ -138,6 +139,32 @@ impl DamagedReplica {
             }
         }
         Ok(false)
+    }
+
+    /// Deletes the data and the checkpoints of a Raft replica, if its newest snapshot file and the log after that are intact.
+    /// These contain everything, and a salvage can then use the space of the data. Returns whether it did.
+    ///
+    /// # Errors
+    /// Any disk error except an unreadable sector.
+    pub fn drop_redundant_data(&self) -> Result<bool> {
+        let (files, has_unreadable) = self.snapshots();
+        let Some(file) = files.into_iter().next().filter(|_| !has_unreadable) else { return Ok(false) };
+        let (position, store) = (file.info().meta.position, self.dir.join("data"));
+        let mut is_intact = store.exists() && position.is_some() && position >= self.purged();
+        is_intact = is_intact && file.verify().is_ok();
+        self.visit_log(position.map_or(0, |at| at.index + 1), &mut |piece| {
+            is_intact &= matches!(piece, Piece::Intact(_));
+            Ok::<_, Error>(())
+        })?;
+        if is_intact {
+            // A crash leaves either the whole store or none. The next open removes a checkpoint without a note.
+            let checkpoints = self.dir.join("checkpoints");
+            RealDisk.create_dir_all(&checkpoints)?;
+            RealDisk.rename(&store, &checkpoints::path(&checkpoints, uuid::Uuid::nil()))?;
+            sync_dir(&self.dir)?;
+            aside::remove(&checkpoints)?;
+        }
+        Ok(is_intact)
     }
 
     /// Returns the last entry that was purged from the log.

@@ -4,7 +4,6 @@
 //! replacement: the old directory moves to `damaged/`, and the log of the group starts again. Each step can be repeated.
 
 use std::collections::HashSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use crate::composite::damaged_replica::DamagedReplica;
 use crate::composite::{DataBackend, Layers, SHARDS, replica_files, shard};
 use crate::data::hole::Hole;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallData, FjallEngine, SnapshotCapableStorage};
-use crate::disk::dirs::{list_if_exists, sync_dir};
+use crate::disk::dirs::sync_dir;
 use crate::disk::lenient::read_file;
 use crate::disk::{Disk, RealDisk};
 use crate::error::if_found;
@@ -129,8 +128,10 @@ pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Resul
         let (copy, replica) = (root.join(COMMITTED).join(&name), root.join(SHARDS).join(&name));
         if replica.exists() {
             // These are intact, and would keep their space after the copy has replaced them.
-            let linked: HashSet<u64> = files(&copy)?.into_iter().map(|(_, inode)| inode).collect();
-            let mut shared = files(&replica)?.into_iter().filter(|(_, inode)| linked.contains(inode));
+            let linked: HashSet<u64> =
+                aside::linked_files(&copy)?.into_iter().map(|(_, inode)| inode).collect();
+            let mut shared =
+                aside::linked_files(&replica)?.into_iter().filter(|(_, inode)| linked.contains(inode));
             shared.try_for_each(|(path, _)| RealDisk.remove(&path))?;
             aside::move_aside(root, &replica)?;
         }
@@ -151,19 +152,6 @@ pub(crate) fn complete_all(root: &Path, log: &dyn AppendOnlyLogStorage) -> Resul
         .iter()
         .filter(|dir| dir.exists())
         .try_for_each(|dir| aside::remove(dir))
-}
-
-/// Returns the files below a directory that have further links, with their inodes.
-fn files(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
-    let mut found = Vec::new();
-    for path in list_if_exists(dir)? {
-        match path.symlink_metadata() {
-            Ok(entry) if entry.is_dir() => found.extend(files(&path)?),
-            Ok(entry) if entry.nlink() > 1 => found.push((path, entry.ino())),
-            _ => {}
-        }
-    }
-    Ok(found)
 }
 
 /// Keeps a copy of a file that stays in use, unless one with its name is kept already.

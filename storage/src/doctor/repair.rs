@@ -45,7 +45,10 @@ impl Doctor {
         }
         for finding in findings.iter().filter(|finding| finding.remedy == Remedy::SetAside) {
             for path in whole(finding) {
-                done.push(self.set_aside(&path)?);
+                done.push(match finding.part {
+                    Part::Checkpoint => aside::move_checkpoint_aside(&self.dir, &path)?,
+                    _ => aside::move_aside(&self.dir, &path)?,
+                });
             }
         }
         for replica in replica::list(&self.shards_dir())?.0 {
@@ -94,10 +97,6 @@ impl Doctor {
             tail.path.display()
         ));
         Ok(())
-    }
-
-    fn set_aside(&self, path: &Path) -> Result<String> {
-        aside::move_aside(&self.dir, path)
     }
 }
 

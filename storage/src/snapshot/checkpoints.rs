@@ -11,7 +11,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SnapshotMeta;
-use crate::aside::move_aside;
+use crate::aside::{move_aside, move_checkpoint_aside};
 use crate::data::CheckpointManifest;
 use crate::disk::RealDisk;
 use crate::disk::dirs::{create_dir, list_if_exists, read_if_exists};
@@ -155,7 +155,7 @@ pub(crate) fn set_damaged_aside(root: &Path, dir: &Path) -> Result<()> {
                 tracing::warn!(%error, "setting damaged checkpoint aside; the data is intact without it");
                 // Move the note first: a directory without a note is not a checkpoint.
                 move_aside(root, &note_of(&path))?;
-                move_aside(root, &path)?;
+                move_checkpoint_aside(root, &path)?;
             }
             Err(error) => return Err(error),
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
 use odgm_shard_server::replication::salvage::Salvaged;
 use odgm_shard_server::state::ObjectView;
 use odgm_shard_server::supervision::Assigned;
@@ -87,7 +87,7 @@ impl Salvage<'_> {
         let has_lost_records = system.as_ref().is_some_and(|system| !system.lost().is_empty());
         let records = match &system {
             Some(system) => ClusterMap::read(&ObjectView::new(system.data().view()))?,
-            None => match read_records(&self.contents, system_replica) {
+            None => match read_records(&self.contents, system_replica, ClusterMap::read) {
                 Ok((records, _)) => records,
                 // Without the records, no replica is known to be the only one.
                 Err(_) => return Ok(()),
@@ -156,7 +156,13 @@ impl Salvage<'_> {
         if storage == Storage::Memory {
             self.contents.keep_in_memory(stored(group), replica.0)?;
         }
-        let copy = damage::salvage(&self.contents, assigned, self.dir);
+        let mut copy = damage::salvage(&self.contents, assigned, self.dir);
+        if matches!(copy, Err(odgm_shard_server::Error::Storage(Error::Full { .. })))
+            && assigned.kind == Replication::Raft
+            && self.contents.damaged_replica(stored(group), replica.0)?.drop_redundant_data()?
+        {
+            copy = damage::salvage(&self.contents, assigned, self.dir);
+        }
         copy.map(Some).with_context(|| format!("copying replica {replica} of group {group}"))
     }
 
