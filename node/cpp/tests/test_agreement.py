@@ -183,11 +183,37 @@ def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, gri
                 assert "gives" in call(do, key=key, **fields) and read(call, key) == expected, (name, do)
                 assert read(clients["zenoh"], key) == fields.get("value")
                 assert read(literally, key) == (expected if do == "increment" else None)
+        for name in "HTTP", "zenoh":
+            literally("put", key, "1")
+            clients["zenoh"]("put", key, "2")
+            grid.session.delete(key) if name == "zenoh" else clients[name]("erase", key)
+            until(lambda: {read(call, key) for call in clients.values()} == {None})
         literally("put", key, "41")
         check = odgm.Check(key, revision=things.get(key).revision)
         assert things.transaction(when=[check], then=[odgm.Increment(key)]) and things.get(key).text == "42"
         things.put_many({key: 0})
         assert (read(literally, key), things.get(key).text) == (None, "0")
+
+
+@pytest.mark.parametrize("kind", ["captured", "series"])
+def test_lists_totals_and_watches_take_own_names(node, grid, kind):
+    root = uuid.uuid4().hex[:8]
+    things = create(grid, capture=[{"keys": f"{root}/**"} | ({"series": "1d"} if kind == "series" else {})])
+    with all_clients(node, grid, things, is_captured=True) as clients:
+        for key in f"{root}/claim", f"{root}/r1/pose":
+            with rust(node, things) as new:
+                assert new("watch_put", key=key, value="3") == {"gives": "3"}
+            clients["command line"]("put", key, "4")
+            stored = [item.key for item in things.list(f"{things.stored_key(key)}/**")]
+            assert (things.count(key), things.sum("", key)) == ((2, 7) if kind == "series" else (1, 4))
+            for name in "Rust", "Python", "asyncio", "C++":
+                assert clients[name]("list", pattern=key, start="!") == {"gives": stored}, name
+    if kind == "series":
+        once = {"if_absent": True, "incarnation": things.get(key).incarnation}
+        things.put(f"{root}/r2", 1, **once)
+        with pytest.raises(odgm.Exists):
+            things.put(f"{root}/r2", 2, **once)
+        assert things.count(f"{root}/r2") == 1
 
 
 @pytest.mark.parametrize(("pattern", "retained"), [("**", 100_000), ("account$*", 100_000), ("account$*", 10)])

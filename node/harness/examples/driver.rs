@@ -33,6 +33,11 @@ async fn call(things: &Collection<'_>, cache: &mut Option<Cache>, step: &Value) 
         "get" => json!(things.get(key).await?.as_ref().map(|found| String::from_utf8_lossy(&found.value))),
         "put" if step["if_absent"] == true => json!(things.put(key, value).if_absent().await?.revision),
         "put" => json!(things.put(key, value).await?.revision),
+        "watch_put" => {
+            let mut watch = things.watch(key)?;
+            things.put(key, value).await?;
+            json!(watch.next().await?.as_ref().map(|event| String::from_utf8_lossy(&event.found.value)))
+        }
         "increment" => json!(things.increment(key, 1).await?.revision),
         "erase" => json!(things.delete(key).await?.revision),
         "list" => {

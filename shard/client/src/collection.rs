@@ -175,7 +175,7 @@ impl<'a> Collection<'a> {
     }
 
     /// Lists the objects and entries that match a zenoh pattern such as `**` or `alice/*`, with their values,
-    /// page by page.
+    /// page by page. The own name of a series selects its samples.
     ///
     /// The returned [`Lister`] also filters, uses indexes and computes totals.
     ///
@@ -191,7 +191,7 @@ impl<'a> Collection<'a> {
     /// # }
     /// ```
     pub fn list(&self, pattern: &str) -> Lister<'a> {
-        self.client.list(Selected {
+        let selected = Selected {
             collection: self.name.clone(),
             pattern: pattern.to_owned(),
             partition: None,
@@ -199,7 +199,8 @@ impl<'a> Collection<'a> {
             consistency: Consistency::Strongest,
             page: PAGE,
             find: None,
-        })
+        };
+        self.client.list(selected).with_own_names()
     }
 
     /// Watches future changes of the keys that match a pattern. This is a plain subscription, which misses
@@ -209,7 +210,7 @@ impl<'a> Collection<'a> {
     /// # Errors
     /// As [`GridClient::watch`].
     pub fn watch(&self, pattern: &str) -> Result<Watch> {
-        self.client.watch(&self.name, pattern)
+        self.client.watch_name(&self.name, pattern)
     }
 
     fn change<W>(&self, key: &str, what: W) -> Change<'a, W> {

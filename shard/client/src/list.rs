@@ -87,6 +87,12 @@ impl GridClient {
 }
 
 impl Lister<'_> {
+    /// Lets the pattern be the own name of a captured key.
+    pub(super) fn with_own_names(mut self) -> Self {
+        self.pages.resolved = Some(std::sync::OnceLock::new());
+        self
+    }
+
     /// Keeps only the keys whose JSON value has a field at `pointer` that compares to `value` in this way.
     /// All conditions must hold; up to 16 are allowed. The node uses an index if one fits.
     #[must_use]
@@ -290,6 +296,10 @@ impl Lister<'_> {
 
     /// Continues in the new partitions of the collection, without the keys that were returned.
     async fn start_again(&mut self, cause: ClientError) -> Result<()> {
+        if self.pages.only_key().is_some() {
+            self.progress = None;
+            return Ok(());
+        }
         let partitions = self.partitions().await?.end;
         let cursor = match self.progress.as_ref().ok_or(cause)? {
             Progress::Ordered(_, ordered) => ordered.cursor(),
@@ -363,13 +373,16 @@ impl Lister<'_> {
         if let Some(problem) = &self.invalid {
             return Err(ClientError::Invalid(problem.clone()));
         }
+        self.pages.resolve().await?;
         let Pages { client, selected, .. } = &self.pages;
         if selected.partition.is_none() && client.moment.is_some() {
-            Box::pin(client.check_moment(&selected.collection, &selected.pattern)).await?;
+            Box::pin(client.check_moment(&selected.collection, self.pages.pattern())).await?;
         }
-        Ok(match selected.partition {
-            Some(Partition(partition)) => partition..partition.saturating_add(1),
-            None => 0..client.meta(&selected.collection).await?.partitions,
-        })
+        let only = match (selected.partition, self.pages.only_key()) {
+            (Some(partition), _) => partition,
+            (None, Some(key)) => client.meta(&selected.collection).await?.partition(&key.object),
+            (None, None) => return Ok(0..client.meta(&selected.collection).await?.partitions),
+        };
+        Ok(only.0..only.0.saturating_add(1))
     }
 }

@@ -4,16 +4,19 @@
 //! captured one until that has a value, and is deleted with the next write of that.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use odgm_shard_protocol::model::naming::resolve;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::{Code, Refusal};
+use tokio::sync::oneshot;
 
-use super::known_captures::Captures;
-use super::{ClientError, Consistency, GridClient, Result};
+use super::known_captures::{Captures, Unresolved};
+use super::{ClientError, Consistency, GridClient, Result, Watch};
 
 /// The cluster format from which a put on a series stores a sample.
 const NAMED_SAMPLES: u32 = 8;
+/// The interval at which a watch asks for the captures of a collection that is missing or unreachable.
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
 const NO_NAMED_SAMPLES: &str =
     "the key is a series, and a put adds a sample only once the upgrade to version 0.5 is finalized";
 
@@ -28,16 +31,22 @@ pub(super) struct Resolved {
 impl Resolved {
     /// Returns the keys that change when the name does. For a series, those are its samples.
     pub(super) fn pattern(&self) -> String {
-        format!("{}{}", self.key, if self.is_series { "/*" } else { "" })
+        pattern_of(&self.key, self.is_series)
     }
+}
+
+fn pattern_of(key: &ObjectKey, is_series: bool) -> String {
+    format!("{key}{}", if is_series { "/*" } else { "" })
+}
+
+fn may_be_captured(name: &str) -> bool {
+    name.contains('/') && odgm_transport::keyexpr::new(name).is_ok() && !name.contains('*')
 }
 
 impl GridClient {
     pub(super) async fn resolve(&self, collection: &CollectionName, name: &str) -> Result<Resolved> {
         let literal = name.parse::<ObjectKey>().map_err(|refused| ClientError::Invalid(refused.to_string()));
-        let may_be_captured =
-            name.contains('/') && odgm_transport::keyexpr::new(name).is_ok() && !name.contains('*');
-        if may_be_captured
+        if may_be_captured(name)
             && let Some((key, is_series)) = Box::pin(self.captured(collection, name, literal.is_ok())).await?
         {
             return Ok(Resolved { earlier: literal.ok().filter(|literal| *literal != key), key, is_series });
@@ -50,6 +59,50 @@ impl GridClient {
         match self.resolve(collection, pattern).await {
             Err(ClientError::Invalid(_)) => Ok(pattern.to_owned()),
             resolved => resolved.map(|it| it.pattern()),
+        }
+    }
+
+    /// Watches a pattern, which may be an own name. Until the captures are known, the watch takes it for stored keys.
+    pub(super) fn watch_name(&self, collection: &CollectionName, name: &str) -> Result<Watch> {
+        if !may_be_captured(name) {
+            return self.watch(collection, name);
+        }
+        let (sender, replacement) = oneshot::channel();
+        if let Some(known) = self.captures.get_or_keep(collection, (name.to_owned(), sender)) {
+            let stored = known.find(collection, name).map(|(key, is_series)| pattern_of(&key, is_series));
+            return self.watch(collection, stored.as_deref().unwrap_or(name));
+        }
+        let mut watch = self.watch(collection, name)?;
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            watch.replacement = Some(replacement);
+            runtime.spawn(self.clone().fetch_for_watches(collection.clone()));
+        }
+        Ok(watch)
+    }
+
+    async fn fetch_for_watches(self, collection: CollectionName) {
+        let is_passing = |error: ClientError| error.is_outage() || error.code() == Some(Code::NoCollection);
+        let fetch = async {
+            while self.captures.is_awaited(&collection) && self.meta(&collection).await.is_err_and(is_passing)
+            {
+                tokio::time::sleep(WATCH_PAUSE).await;
+            }
+        };
+        self.closing.run_until_cancelled(Box::pin(fetch)).await;
+        self.captures.release_watches(&collection);
+    }
+
+    /// Replaces a watch that has waited for the captures, if it was given an own name.
+    pub(super) fn rewatch(
+        &self,
+        collection: &CollectionName,
+        captures: &Captures,
+        (name, watch): Unresolved,
+    ) {
+        if let Some((key, is_series)) =
+            captures.find(collection, &name).filter(|(key, _)| key.to_string() != name)
+        {
+            drop(watch.send(self.watch(collection, &pattern_of(&key, is_series))));
         }
     }
 
@@ -95,7 +148,7 @@ impl GridClient {
         name: &str,
         is_key: bool,
     ) -> Result<Option<(ObjectKey, bool)>> {
-        let find = |known: Captures| Some((resolve(collection, &known.namings, name)?, known.is_series));
+        let find = |known: Captures| known.find(collection, name);
         if let Some((known, is_due)) = self.captures.get(collection) {
             if is_due {
                 let (client, collection) = (self.clone(), collection.clone());

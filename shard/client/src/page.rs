@@ -1,8 +1,8 @@
 //! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
 //! is complete.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use odgm_shard_protocol::model::series::Thinning;
 use odgm_shard_protocol::model::{Aggregates, Filter, NameRange};
@@ -74,6 +74,8 @@ pub struct Page {
 pub(super) struct Pages {
     pub(super) client: GridClient,
     pub(super) selected: Selected,
+    /// The stored keys of the pattern, if that may be an own name.
+    pub(super) resolved: Option<OnceLock<String>>,
     pub(super) range: NameRange,
     pub(super) thinning: Option<Thinning>,
     pub(super) last: Option<u32>,
@@ -88,6 +90,7 @@ impl Pages {
         Pages {
             client,
             selected,
+            resolved: None,
             range: NameRange::default(),
             thinning: None,
             last: None,
@@ -98,6 +101,26 @@ impl Pages {
         }
     }
 
+    /// Resolves an own name, before the first request.
+    pub(super) async fn resolve(&self) -> Result<()> {
+        if let Some(resolved) = self.resolved.as_ref().filter(|resolved| resolved.get().is_none()) {
+            let Selected { collection, pattern, .. } = &self.selected;
+            let stored = Box::pin(self.client.resolve_pattern(collection, pattern)).await?;
+            resolved.get_or_init(|| stored);
+        }
+        Ok(())
+    }
+
+    /// Returns the pattern of the stored keys.
+    pub(super) fn pattern(&self) -> &str {
+        self.resolved.as_ref().and_then(OnceLock::get).unwrap_or(&self.selected.pattern)
+    }
+
+    /// Returns the key that an own name or a pattern without wildcards selects. The other partitions would refuse it.
+    pub(super) fn only_key(&self) -> Option<ObjectKey> {
+        self.resolved.as_ref().and_then(|_| self.pattern().parse().ok())
+    }
+
     /// Returns whether the node parses values, for a filter or an aggregate.
     pub(super) fn evaluates(&self) -> bool {
         !self.filter.is_empty() || !self.aggregates.is_empty() || self.thinning.is_some()
@@ -106,7 +129,7 @@ impl Pages {
     /// Fails with `WRONG_PARTITION` if a list of all partitions, which began with `partitions`, has reached
     /// another layout.
     pub(super) fn check_layout(&self, end: &End, partitions: u32) -> Result<()> {
-        if self.selected.partition.is_none() && end.partitions != partitions {
+        if self.selected.partition.is_none() && self.only_key().is_none() && end.partitions != partitions {
             return Err(ClientError::Refused(former_partition(end.partitions)));
         }
         Ok(())
@@ -134,7 +157,7 @@ impl Pages {
         parameters: &[(&str, &str)],
     ) -> Result<(Vec<Listed>, End)> {
         let client = &self.client;
-        let Selected { collection, pattern, consistency, find, .. } = &self.selected;
+        let (Selected { collection, consistency, find, .. }, pattern) = (&self.selected, self.pattern());
         let mut given = parameters.to_vec();
         given.push(("end", "1"));
         given.extend(cursor.map(|cursor| ("cursor", cursor)));

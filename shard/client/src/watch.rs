@@ -10,7 +10,7 @@ use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, commit, pack};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample, Timestamp};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::endpoints::Pending;
 use super::error::invalid;
@@ -57,6 +57,8 @@ pub struct Watch {
     unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
     /// See [`GridClient::monitor`].
     pub(super) monitored: Vec<Pending>,
+    /// The watch of the stored key, until it is known whether the pattern is an own name.
+    pub(super) replacement: Option<oneshot::Receiver<Result<Watch>>>,
     _subscription: Box<dyn Declaration>,
 }
 
@@ -132,6 +134,7 @@ impl GridClient {
             commit_end: None,
             unchecked: Some((self.permissions.clone(), key)),
             monitored: self.monitor(collection, pattern, &[Partition(0)]),
+            replacement: None,
             _subscription: subscription,
         })
     }
@@ -162,6 +165,13 @@ impl Watch {
     /// of a partition whose data was restored from an earlier copy; list that partition again. The watch
     /// continues after both. `FORBIDDEN` if no role of the login covers the pattern.
     pub async fn next(&mut self) -> Result<Option<Event>> {
+        if let Some(replacement) = &mut self.replacement {
+            let replacement = replacement.await;
+            self.replacement = None;
+            if let Ok(watch) = replacement {
+                *self = watch?;
+            }
+        }
         if let Some(event) = self.held.take() {
             return Ok(Some(event));
         }

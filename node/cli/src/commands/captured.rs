@@ -234,14 +234,13 @@ impl Resolver<'_> {
             .and_then(|names| names.stored()?.parse::<ObjectKey>().ok());
         let all = self.captures(collection).await?;
         let is_stored_form = (path.contains('%') && (key.entry.is_none() || all.name_of(key).is_some()))
-            || ClaimEntry::of(key).is_some()
             || chunk_hash(key).is_some()
             || (all.is_series() && time_of(key).is_some());
         match captured {
             Some(captured) if !is_valid => *key = captured,
             Some(captured) if captured == *key => {}
             // An id, or a stored key, keeps its spelling if it has a value.
-            Some(captured) if key.entry.is_none() || is_stored_form => {
+            Some(captured) if key.entry.is_none() || is_stored_form || ClaimEntry::of(key).is_some() => {
                 let is_own_name = self.has_value(collection, key).await? == Some(false)
                     && (!is_stored_form || self.has_value(collection, &captured).await? == Some(true));
                 if is_own_name {

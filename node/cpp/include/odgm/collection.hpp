@@ -96,13 +96,12 @@ public:
     /// Like `list`, but holds only one page of each partition in memory.
     void for_each(const std::string& pattern, const ListOptions& options,
                   const std::function<void(Item)>& visit) const {
-        detail::Listing(client_, pattern, options).run(visit);
+        detail::Listing(client_, resolve_pattern(pattern), options).run(visit);
     }
 
     /// By default, watches the changes after this call.
     Watch watch(const std::string& pattern = "**", const WatchOptions& options = {}) const {
-        const auto stored = resolve(pattern);
-        return {client_, stored != pattern && client_.layout().is_series ? stored + "/*" : stored, options};
+        return {client_, resolve_pattern(pattern), options};
     }
 
     /// Waits for a lock, also through outages. It is not reentrant. Throws `EXISTS` if the object holds data.
@@ -167,6 +166,12 @@ private:
         if (auto stored = layout.stored_key(name)) return *stored;
         if (depth == 1 && detail::is_stored_entry(name.substr(name.find('/') + 1))) return name;
         return layout.stored_key(client_.collection() + "/" + name).value_or(name);
+    }
+
+    /// Like `resolve`, for a list or a watch. The name of a series stands for its samples.
+    std::string resolve_pattern(const std::string& pattern) const {
+        const auto stored = resolve(pattern);
+        return stored != pattern && client_.layout().is_series ? stored + "/*" : stored;
     }
 
     /// Versions before 0.5 stored a name of two parts as an entry, which stands in until the captured key has a value.

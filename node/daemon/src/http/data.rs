@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
+use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, Plane};
 use odgm_shard_server::containment::planted_panic;
@@ -111,8 +112,13 @@ pub(super) async fn serve(
         Target::Meta(_) => Err(wrong_method("metadata can only be read", "GET, HEAD")),
         Target::Admin(_) => Err(wrong_method("administration uses GET and POST", "GET, HEAD, POST")),
         Target::Objects(objects) if !is_read => {
-            let objects = as_command(objects, &head.method, &mut parameters)?;
+            let mut objects = as_command(objects, &head.method, &mut parameters)?;
             visitor.check_query(&objects.key(keys)?)?;
+            let is_allowed = |key: &ObjectKey| {
+                let earlier = Objects { pattern: key.to_string(), ..objects.clone() };
+                earlier.key(keys).is_ok_and(|key| visitor.check_query(&key).is_ok())
+            };
+            objects.earlier = objects.earlier.iter().filter(|key| is_allowed(key)).cloned().collect();
             single::command(&site, &seat, (objects, parameters, conditions), (headers, body)).await
         }
         Target::Objects(objects) => {

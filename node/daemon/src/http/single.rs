@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use odgm_shard_client::RawRequest;
+use odgm_shard_client::{Consistency, RawRequest};
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::refusal::{JSON, former_partition};
 use odgm_shard_protocol::protocol::request::Body;
@@ -103,7 +103,14 @@ pub(super) async fn command(
             topics::check_put(&objects.captured, &key, value)?;
         }
     }
-    let sample = write::send(&site.client, command, &conditions, current_tag(site, objects)).await?;
+    let replaces = command.parameters.get("op").is_some_and(|op| op == "put" || op == "delete");
+    let sample = write::send(&site.client, command, &conditions, current_tag(site, objects.clone())).await?;
+    // Clients read an earlier key in place of a captured one without a value.
+    for key in objects.earlier.iter().filter(|_| replaces) {
+        if Box::pin(site.client.find(&objects.collection, key, Consistency::Strongest)).await?.is_some() {
+            Box::pin(site.client.delete(&objects.collection, key, None, None)).await?;
+        }
+    }
     let (numbers, payload) = (numbers(&sample)?, sample.payload.unwrap_or_default());
     if is_on_partition {
         return Ok((describe(&numbers), json_response(&payload)).into_response());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::Uri;
 use odgm_shard_protocol::model::NameRange;
-use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::parameters::percent_decode;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, parameters};
 use odgm_shard_server::cluster::ClusterMap;
@@ -44,6 +44,8 @@ pub(super) struct Objects {
     pub(super) pattern: String,
     /// The captured keys of the collection. If they are narrowed, `pattern` may match others too.
     pub(super) captured: CapturedNames,
+    /// Where clients before version 0.5 stored the key, if it was given by its own name.
+    pub(super) earlier: Vec<ObjectKey>,
     /// The number of further types and versions of a ROS topic, which `pattern` omits.
     pub(super) other_keys: usize,
     /// Whether the partition has the suffix `.json`, which asks for a list as one JSON array.
@@ -101,6 +103,7 @@ impl Target {
             partition,
             pattern,
             captured: CapturedNames::default(),
+            earlier: Vec::new(),
             other_keys: 0,
             is_array,
             is_whole,
@@ -140,6 +143,7 @@ impl Target {
             partition: None,
             pattern: "**".to_owned(),
             captured: CapturedNames::default(),
+            earlier: Vec::new(),
             other_keys: 0,
             is_array: false,
             is_whole: false,
@@ -202,6 +206,7 @@ impl Objects {
         if self.pattern != "**" {
             return Err(invalid("with the parameter captured, the path must end in **"));
         }
+        self.earlier = self.captured.earlier_keys(&self.collection, &name);
         let named = self.captured.matching(&name).or_else(|| topic(&self.captured, &self.collection, &name));
         self.captured = named.ok_or_else(|| invalid("the collection captures no such key"))?;
         self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;

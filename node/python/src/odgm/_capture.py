@@ -16,6 +16,11 @@ def _escape(text: str) -> str:
     return re.sub(r"[/%@\x00-\x1f\x7f-\x9f]", lambda found: quote(found[0], safe=""), text)
 
 
+def may_be_name(key: object) -> bool:
+    """Returns whether a key or a pattern could be the own name of a captured key."""
+    return isinstance(key, str) and "/" in key and "*" not in key
+
+
 def intersect(one: str, other: str) -> bool:
     try:
         return zenoh.KeyExpr(one).intersects(other)

@@ -14,7 +14,7 @@ import zenoh
 from . import _encode
 from ._attempt import Attempt, Request
 from ._batcher import Batcher
-from ._capture import Capture, resolve
+from ._capture import Capture, may_be_name, resolve
 from ._channel import Channel
 from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
@@ -117,7 +117,7 @@ class Client:
 
         Waits for the metadata only if it is unknown, or the name would be refused.
         """
-        if not isinstance(name, str) or "/" not in name or "*" in name:
+        if not may_be_name(name):
             return name
         captures = await self.captures(collection, math.inf)
         self._update_routes(collection, True)

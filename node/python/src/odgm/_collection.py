@@ -15,7 +15,7 @@ from ._capture import intersect
 from ._claim import Claim, Failure
 from ._client import Client
 from ._compat import Unpack
-from ._errors import Forbidden, InvalidKey, NotFound
+from ._errors import Conflict, Exists, Forbidden, InvalidKey, NotFound
 from ._files.download import get_file
 from ._files.local import FilePath
 from ._files.remote import Remote
@@ -259,6 +259,13 @@ class Collection:
             replaces = is_put and options.keys() <= {"rid"}
             key, hidden = await _names.locate(client, self.name, key, is_put=is_put, replaces=replaces)
         name = _encode.split_key(key)[0]
+        if options.get("if_absent") and "incarnation" in options and await _names.is_series(client, self.name, key):
+            # The node takes this pair of conditions for the copy of a stored key.
+            options = {**options, "if_absent": False, "if_revision": 0}
+            try:
+                return await self._write(key, options, parameters, payload, encoding, attachment)
+            except Conflict:
+                raise Exists("the series has a sample") from None
         request = Request(client.identified({**parameters, **options}, client.timeout), payload, encoding, attachment)
         if (attachment is None or isinstance(attachment, bytes)) and (body := Body(request)).size <= _single.MAX_BYTES:
             reply = (await _single.send(client, "@cmd", self.name, name, key, body))[1]
@@ -334,7 +341,7 @@ class Collection:
         key = await self._client.resolve_pattern(self.name, key)
         if not (isinstance(key, str) and "*" in key):
             _encode.split_key(key)
-        return await Listing(self._client, self.name, key, {}).history(previous=previous)
+        return await Listing(self._client, self.name, key, {}, is_stored=True).history(previous=previous)
 
     def watch(
         self, pattern: str = "**", *, initial: bool = False, after: str | None = None, previous: bool = False

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias, TypedDict
 
 from . import _decode, _encode
 from ._attempt import Attempt, Request
+from ._capture import may_be_name
 from ._client import Client
 from ._errors import InvalidParameter, WrongPartition
 from ._iteration import fails_after_cancellation
@@ -84,18 +85,19 @@ class Listing:
     """The selected keys of a collection."""
 
     def __init__(
-        self, client: Client, collection: str, pattern: str, selection: Selection
+        self, client: Client, collection: str, pattern: str, selection: Selection, *, is_stored: bool = False
     ) -> None:
-        self._client, self._collection, self._pattern = (
-            client,
-            collection,
-            _encode.pattern(pattern),
-        )
+        self._client, self._collection = client, collection
+        self._may_be_name = not is_stored and may_be_name(pattern)
+        self._pattern = pattern if self._may_be_name else _encode.pattern(pattern)
         self._parameters = _parameters(selection)
         self._count = 0
         self._partitions: list[int] = []
 
     async def start(self) -> None:
+        if self._may_be_name:
+            self._pattern = _encode.pattern(await self._client.resolve_pattern(self._collection, self._pattern))
+            self._may_be_name = False
         # A cached number would omit partitions if the collection was repartitioned.
         if not self._count:
             await self._follow_repartition()

@@ -41,6 +41,11 @@ async def check_put(client: Client, collection: str) -> None:
             raise Unsupported("the key is a series, and a put adds a sample only once the upgrade to 0.5 is finalized")
 
 
+async def is_series(client: Client, collection: str, key: str) -> bool:
+    captures = await client.captures(collection)
+    return "/" not in key and any(capture.is_series and capture.own_name(key) for capture in captures)
+
+
 async def delete(client: Client, collection: str, earlier: str) -> None:
     await client.command(collection, _encode.split_key(earlier)[0], earlier, Request({"op": "delete"}))
 

@@ -223,7 +223,13 @@ impl CaptureInbox {
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
-    fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>, time: Option<u64>) {
+    pub(super) fn offer_sample(
+        &self,
+        capture: &Capture,
+        key: ObjectKey,
+        value: Option<Value>,
+        time: Option<u64>,
+    ) {
         if capture.series.is_some() && value.is_none() {
             return;
         }

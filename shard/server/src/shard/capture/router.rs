@@ -206,6 +206,17 @@ impl Route {
         self.inboxes_of(&stored).for_each(|inbox| inbox.offer_signal(key, id, signal));
     }
 
+    /// Clients read an earlier key in place of a captured one without a value, so it must not survive a delete.
+    fn delete_earlier_keys(&self, name: &str) {
+        let Some(any) = self.layouts.values().flat_map(HashMap::values).next() else { return };
+        let captures = any.captures.borrow().clone();
+        let keys = contain(|| Capture::earlier_keys(&any.collection, captures.iter().map(Arc::as_ref), name));
+        for key in keys.unwrap_or_default() {
+            self.inboxes_of(&key)
+                .for_each(|inbox| inbox.offer_sample(&self.capture, key.clone(), None, None));
+        }
+    }
+
     fn deliver(&self, sample: Sample, source: Option<Source>) {
         let (name, sample) = Published::new(sample, source);
         if name.contains('*') {
@@ -223,6 +234,9 @@ impl Route {
             return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.counts, 1));
         };
         let key = Subject { capture: &self.capture, name: &name, stored: &stored };
+        if sample.value.is_none() {
+            self.delete_earlier_keys(&name);
+        }
         let mut inboxes = self.inboxes_of(&stored);
         if let Some(first) = inboxes.next() {
             inboxes.for_each(|inbox| inbox.offer_published(key, sample.clone()));

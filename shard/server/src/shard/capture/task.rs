@@ -25,7 +25,7 @@ use crate::shard::budget::mode_changed;
 use crate::shard::handler::RequestHandler;
 use crate::shard::metrics::CAPTURED;
 use crate::shard::write_counts::WriteResult;
-use crate::state::Mode;
+use crate::state::{Mode, Step};
 
 /// Maximum number of samples in one round.
 const ROUND_SAMPLES: usize = 4096;
@@ -299,8 +299,26 @@ impl<R: Runtime> CaptureTask<R> {
         }
     }
 
+    /// Settles the deletes of [earlier keys](crate::cluster::capture::Capture::earlier_keys) that have no value.
+    async fn without_absent_earlier_keys(&mut self, samples: Vec<Taken>) -> Vec<Taken> {
+        let is_earlier = |it: &Taken| matches!(&it.step, Step::Delete { key } if key.entry.is_some() && self.inbox.capture_of(key).is_none());
+        if !samples.iter().any(is_earlier) {
+            return samples;
+        }
+        let (earlier, captured): (Vec<_>, Vec<_>) = samples.into_iter().partition(is_earlier);
+        let state = self.handler.state.clone();
+        let (absent, present): (Vec<_>, Vec<_>) = R::blocking(move || {
+            let view = state.view();
+            earlier.into_iter().partition(|it| matches!(view.get(it.step.key()), Ok(None)))
+        })
+        .await;
+        absent.iter().for_each(|it| self.inbox.lock().backlog.settle(it.number, R::uptime()));
+        present.into_iter().chain(captured).collect()
+    }
+
     /// Writes one round. Returns `false` if some samples have to be written again.
     async fn write(&mut self, samples: Vec<Taken>) -> bool {
+        let samples = self.without_absent_earlier_keys(samples).await;
         if samples.is_empty() {
             return true;
         }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::model::naming::Naming;
+use odgm_shard_protocol::model::naming::{self, Naming};
 use odgm_shard_protocol::model::series;
-use odgm_shard_protocol::object::{ObjectKey, Partitioner};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partitioner};
 use odgm_transport::{KeyExpr, intersects, keyexpr};
 
 use super::spec::CaptureSpec;
@@ -72,6 +72,19 @@ impl Capture {
     /// Returns where a captured key without wildcards is stored, or `None` if a name would be too long.
     pub fn stored_key(&self, key: &str) -> Option<ObjectKey> {
         self.naming.stored_key(key)
+    }
+
+    /// Returns the [earlier keys](naming::earlier_keys) of an own name in a collection with these captures.
+    pub fn earlier_keys<'a>(
+        collection: &CollectionName,
+        captures: impl IntoIterator<Item = &'a Capture>,
+        name: &str,
+    ) -> Vec<ObjectKey> {
+        naming::earlier_keys(
+            collection,
+            &Vec::from_iter(captures.into_iter().map(|it| it.naming.clone())),
+            name,
+        )
     }
 
     /// Returns the captured key that is stored at `stored`, if there is one.

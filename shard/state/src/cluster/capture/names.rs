@@ -1,6 +1,6 @@
 //! Lets users address captured keys by their own names.
 
-use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_transport::{KeyExpr, canonize, intersects};
 
 use super::mapping::Capture;
@@ -108,6 +108,11 @@ impl CapturedNames {
             ([capture], Some(key)) => capture.stored_key(key).map(|key| key.to_string()),
             _ => Some("**".to_owned()),
         }
+    }
+
+    /// See [`Capture::earlier_keys`].
+    pub fn earlier_keys(&self, collection: &CollectionName, name: &str) -> Vec<ObjectKey> {
+        Capture::earlier_keys(collection, &self.captures, name)
     }
 
     /// Returns whether a stored key remains after narrowing.
