@@ -111,7 +111,7 @@ def test_placeholders_are_expanded_unless_data_has_the_literal_path(tmp_path: Pa
     "mistake",
     [
         {"access": {"users": {"alice": {"password": "long enough", "roles": ["${GIVEN}"]}}}},
-        {"access": {"users": {"alice": {"password": "long enough", "roles": {"${OTHER}": "${GIVEN}"}}}}},
+        {"cluster": {"peers": ["tcp/a:1", "${GIVEN}"]}},
         {"zenoh": {"listen": ["${GIVEN}"]}},
         {"zenoh": {"listen": "${GIVEN}"}},
         {"zenoh": {"config": {"queries_default_timeout": "${GIVEN}"}}},

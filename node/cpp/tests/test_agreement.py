@@ -207,7 +207,7 @@ def test_lists_totals_and_watches_take_own_names(node, grid, kind):
             stored = [item.key for item in things.list(f"{things.stored_key(key)}/**")]
             assert (things.count(key), things.sum("", key)) == ((2, 7) if kind == "series" else (1, 4))
             for name in "Rust", "Python", "asyncio", "C++":
-                assert clients[name]("list", pattern=key, start="!") == {"gives": stored}, name
+                assert clients[name]("list", pattern=key) == {"gives": stored}, name
     if kind == "series":
         once = {"if_absent": True, "incarnation": things.get(key).incarnation}
         things.put(f"{root}/r2", 1, **once)

@@ -5,7 +5,7 @@
 #![expect(clippy::print_stdout, reason = "the tests read the replies there")]
 
 use anyhow::Context;
-use odgm_shard_client::{Cache, Collection, GridClient, Result};
+use odgm_shard_client::{Cache, Collection, GridClient, Lister, Result};
 use serde_json::{Value, json};
 
 #[tokio::main]
@@ -41,7 +41,7 @@ async fn call(things: &Collection<'_>, cache: &mut Option<Cache>, step: &Value) 
         "increment" => json!(things.increment(key, 1).await?.revision),
         "erase" => json!(things.delete(key).await?.revision),
         "list" => {
-            let lister = things.list(text("pattern")).start(text("start"));
+            let lister = step["start"].as_str().into_iter().fold(things.list(text("pattern")), Lister::start);
             let (mut lister, mut keys) =
                 (if step["reverse"] == true { lister.reverse() } else { lister }, Vec::new());
             while let Some(page) = lister.next_page().await? {
