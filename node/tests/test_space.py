@@ -191,7 +191,8 @@ def test_a_checkpoint_that_is_set_aside_keeps_no_space_of_its_replica(tmp_path: 
 
 
 @pytest.mark.needs("root")
-def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_path: Path, is_killed: bool) -> None:
     node = single(tmp_path, events={"enabled": False})
     node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
     values = {f"tile{number}": os.urandom(MIB // 2) for number in range(200)}
@@ -203,10 +204,15 @@ def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_p
             grid.collection("things").put("later", 1)
             node.stop()
         damage(max(disk.glob("data/shards/1-*/data/*/values/*"), key=os.path.getsize), at=-20_000)
-        other = fill(disk, 40)
-        assert "salvaged things/0 without a loss" in repair(node)
+        fill(disk, 40)
+        if is_killed:
+            [store] = disk.glob("data/shards/1-*/data")
+            with subprocess.Popen([PROGRAM, "doctor", "--repair", "--data", disk / "data"]) as first:
+                while store.exists() and first.poll() is None:
+                    time.sleep(0.001)
+                first.kill()
+        assert "salvaged things/0 without a loss" in repair(node) or is_killed
         assert not list(disk.glob("data/damaged/shards/1-*/data"))
-        other.unlink()
         with running([node]), odgm.connect(node.endpoint) as grid:
             assert {item.key: item.value for item in grid.collection("things").list()} == values | {"later": b"1"}
 

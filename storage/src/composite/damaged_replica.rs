@@ -5,18 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::composite::{DataBackend, Layers, is_damage, replica_files};
+use crate::composite::{DataBackend, Layers, is_damage, replica_files, staging};
 use crate::data::fjall::{FjallData, log_journal, salvage};
 use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
-use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::SalvagedLog;
 use crate::log::piece::Piece;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogPosition};
 use crate::snapshot::{SnapshotFile, checkpoints};
-use crate::{Error, Result, aside};
+use crate::{Error, Result};
 
 /// Bytes of rows in one batch, and of entries in one read.
 const BATCH_BYTES: u64 = 1 << 20;
@@ -157,12 +156,9 @@ impl DamagedReplica {
             Ok::<_, Error>(())
         })?;
         if is_intact {
-            // A crash leaves either the whole store or none. The next open removes a checkpoint without a note.
             let checkpoints = self.dir.join("checkpoints");
-            RealDisk.create_dir_all(&checkpoints)?;
-            RealDisk.rename(&store, &checkpoints::path(&checkpoints, uuid::Uuid::nil()))?;
-            sync_dir(&self.dir)?;
-            aside::remove(&checkpoints)?;
+            checkpoints::directories(&checkpoints)?.iter().try_for_each(|it| checkpoints::remove(it))?;
+            staging::discard_data(&self.dir)?;
         }
         Ok(is_intact)
     }

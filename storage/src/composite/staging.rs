@@ -113,6 +113,17 @@ impl Drop for Staged {
     }
 }
 
+/// Deletes the store of a replica. After a crash it is either whole, or an unfinished copy that the next open or salvage removes.
+pub(super) fn discard_data(replica: &Path) -> Result<()> {
+    let root = replica.parent().and_then(Path::parent).unwrap_or(replica);
+    let discarded = root.join(UNFINISHED).join(replica.file_name().unwrap_or_default());
+    RealDisk.create_dir_all(&discarded)?;
+    aside::remove(&discarded)?;
+    RealDisk.rename(&replica.join("data"), &discarded)?;
+    sync_dir(replica)?;
+    aside::remove(&discarded)
+}
+
 fn store_snapshot(data: &dyn ApplicationDataStorage, dir: &Path, meta: SnapshotMeta) -> Result<()> {
     let store = FileSnapshots::open(Arc::new(RealDisk), dir, SnapshotStoreOptions::default())?;
     let mut writer = store.create(meta, 0)?;

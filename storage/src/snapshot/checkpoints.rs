@@ -58,7 +58,7 @@ fn decode(bytes: &[u8]) -> Option<SnapshotMeta> {
 }
 
 /// Returns all checkpoint directories, complete or not.
-fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for path in list_if_exists(dir)? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
