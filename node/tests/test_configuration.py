@@ -116,6 +116,7 @@ def test_placeholders_are_expanded_unless_data_has_the_literal_path(tmp_path: Pa
         {"zenoh": {"listen": "${GIVEN}"}},
         {"zenoh": {"config": {"queries_default_timeout": "${GIVEN}"}}},
         {"node": {"name": "a ${GIVEN}"}},
+        {"mirror": [{"collection": "c", "connect": ["tls/a:1"], "cacert": "${GIVEN}"}]},
         {"limits": {"value_bytes": "${GIVEN}"}},
         {"collections": [{"name": "${GIVEN}"}]},
         {"collections": [{"name": "things", "replication": "${GIVEN}"}]},

@@ -111,7 +111,7 @@ impl Configuration {
             let path: Vec<String> = unfit.key.split('.').map(str::to_owned).collect();
             return Err(provenance.error(&path, unfit.problem).into());
         }
-        warnings.extend(config.warnings());
+        warnings.extend(config.warnings().into_iter().map(|warning| expansions.conceal(warning)));
         Ok(LoadedConfiguration { config, warnings })
     }
 

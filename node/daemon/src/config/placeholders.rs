@@ -136,7 +136,7 @@ impl Placeholders {
         // Later errors quote the path, which may be the secret itself.
         let directory = Path::new(&expanded).parent().filter(|directory| directory.parent().is_some());
         let is_plausible = expanded.starts_with("~/") || directory.is_some_and(Path::exists);
-        if is_whole && key.ends_with("_file") && !is_plausible && !Path::new(&expanded).exists() {
+        if is_whole && is_path && !key.ends_with("_dir") && !is_plausible && !Path::new(&expanded).exists() {
             return Err(format!("must be a path, but {text} names no file"));
         }
         Ok(if is_home(&expanded) {
