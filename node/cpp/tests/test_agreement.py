@@ -171,23 +171,37 @@ def test_all_clients_agree(node, grid, kind, partitions):
                 assert lists == dict.fromkeys(clients, lists["zenoh"]), page
 
 
-def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, grid):
-    root = uuid.uuid4().hex[:8]
-    things, key = create(grid, capture=[{"keys": f"{root}/**"}]), f"{root}/mode"
-    literally = plain_zenoh(grid.session, things, is_captured=False)
+@pytest.mark.parametrize("is_short", [False, True])
+def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, grid, is_short):
+    root = f"c{uuid.uuid4().hex[:8]}"
+    things = grid.create_collection(root if is_short else f"{root}s", capture=[{"keys": f"{root}/**"}])
+    key, earlier = (f"{root}/r1/mode", "r1/mode") if is_short else (f"{root}/mode",) * 2
+    stored = plain_zenoh(grid.session, things, is_captured=False)
+
+    def literally(do, key, value=None):
+        return stored(do, earlier, value)
+
     with all_clients(node, grid, things, is_captured=True) as clients:
-        for name in "Rust", "Python", "asyncio", "C++", "command line":
+        # The command line has the collection before the name.
+        own = clients["command line"]
+        clients["command line"] = lambda do, key, **fields: own(do, earlier, **fields)
+        for name in "Rust", "Python", "asyncio", "C++", "command line", "HTTP":
             call = clients[name]
             literally("put", key, "1")
+            assert call("put", key=key, value="9", if_absent=True).get("fails") == "EXISTS", name
+            if name not in ("command line", "HTTP"):
+                assert call("list", pattern=key) == {"gives": [earlier]}, name
             for do, fields, expected in ("increment", {}, "2"), ("put", {"value": "7"}, "7"), ("erase", {}, None):
                 assert "gives" in call(do, key=key, **fields) and read(call, key) == expected, (name, do)
                 assert read(clients["zenoh"], key) == fields.get("value")
                 assert read(literally, key) == (expected if do == "increment" else None)
-        for name in "HTTP", "zenoh":
+        for deleted in key, f"{root}/**", key.replace("mode", "m$*"):
             literally("put", key, "1")
+            stored("put", f"{earlier.partition('/')[0]}/claim", "a worker")
             clients["zenoh"]("put", key, "2")
-            grid.session.delete(key) if name == "zenoh" else clients[name]("erase", key)
+            grid.session.delete(deleted)
             until(lambda: {read(call, key) for call in clients.values()} == {None})
+            assert read(stored, f"{earlier.partition('/')[0]}/claim") == "a worker"
         literally("put", key, "41")
         check = odgm.Check(key, revision=things.get(key).revision)
         assert things.transaction(when=[check], then=[odgm.Increment(key)]) and things.get(key).text == "42"

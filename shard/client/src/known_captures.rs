@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use odgm_shard_protocol::model::naming::{Naming, resolve};
-use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::model::naming::{Naming, earlier_key, resolve};
+use odgm_shard_protocol::object::CollectionName;
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
+use super::names::Resolved;
 use super::{Result, Watch};
 
 /// The age at which captures are fetched again.
@@ -32,9 +33,14 @@ pub(super) struct Captures {
 }
 
 impl Captures {
-    /// Returns the stored key of an own name, and whether it is a series.
-    pub(super) fn find(&self, collection: &CollectionName, name: &str) -> Option<(ObjectKey, bool)> {
-        Some((resolve(collection, &self.namings, name)?, self.is_series))
+    /// Returns what an own name means.
+    pub(super) fn find(&self, collection: &CollectionName, name: &str) -> Option<Resolved> {
+        let key = resolve(collection, &self.namings, name)?;
+        Some(Resolved {
+            key,
+            earlier: earlier_key(collection, &self.namings, name),
+            is_series: self.is_series,
+        })
     }
 }
 

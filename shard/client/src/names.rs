@@ -25,18 +25,14 @@ pub(super) struct Resolved {
     pub(super) key: ObjectKey,
     /// Where an earlier client would have stored it.
     pub(super) earlier: Option<ObjectKey>,
-    is_series: bool,
+    pub(super) is_series: bool,
 }
 
 impl Resolved {
     /// Returns the keys that change when the name does. For a series, those are its samples.
     pub(super) fn pattern(&self) -> String {
-        pattern_of(&self.key, self.is_series)
+        format!("{}{}", self.key, if self.is_series { "/*" } else { "" })
     }
-}
-
-fn pattern_of(key: &ObjectKey, is_series: bool) -> String {
-    format!("{key}{}", if is_series { "/*" } else { "" })
 }
 
 fn may_be_captured(name: &str) -> bool {
@@ -47,9 +43,9 @@ impl GridClient {
     pub(super) async fn resolve(&self, collection: &CollectionName, name: &str) -> Result<Resolved> {
         let literal = name.parse::<ObjectKey>().map_err(|refused| ClientError::Invalid(refused.to_string()));
         if may_be_captured(name)
-            && let Some((key, is_series)) = Box::pin(self.captured(collection, name, literal.is_ok())).await?
+            && let Some(resolved) = Box::pin(self.captured(collection, name, literal.is_ok())).await?
         {
-            return Ok(Resolved { earlier: literal.ok().filter(|literal| *literal != key), key, is_series });
+            return Ok(resolved);
         }
         Ok(Resolved { key: literal?, earlier: None, is_series: false })
     }
@@ -69,7 +65,7 @@ impl GridClient {
         }
         let (sender, replacement) = oneshot::channel();
         if let Some(known) = self.captures.get_or_keep(collection, (name.to_owned(), sender)) {
-            let stored = known.find(collection, name).map(|(key, is_series)| pattern_of(&key, is_series));
+            let stored = known.find(collection, name).as_ref().map(Resolved::pattern);
             return self.watch(collection, stored.as_deref().unwrap_or(name));
         }
         let mut watch = self.watch(collection, name)?;
@@ -99,11 +95,21 @@ impl GridClient {
         captures: &Captures,
         (name, watch): Unresolved,
     ) {
-        if let Some((key, is_series)) =
-            captures.find(collection, &name).filter(|(key, _)| key.to_string() != name)
+        if let Some(stored) = captures.find(collection, &name).map(|it| it.pattern()).filter(|it| *it != name)
         {
-            drop(watch.send(self.watch(collection, &pattern_of(&key, is_series))));
+            drop(watch.send(self.watch(collection, &stored)));
         }
+    }
+
+    /// Like [`GridClient::resolve_pattern`], but returns the earlier key of a name if a read finds that.
+    pub(super) async fn locate_pattern(&self, collection: &CollectionName, pattern: &str) -> Result<String> {
+        let resolved = match self.resolve(collection, pattern).await {
+            Err(ClientError::Invalid(_)) => return Ok(pattern.to_owned()),
+            resolved => resolved?,
+        };
+        let (stored, earlier) = (resolved.pattern(), resolved.earlier.clone());
+        let (key, _) = self.locate(collection, resolved, false).await?;
+        Ok(earlier.filter(|earlier| *earlier == key).map_or(stored, |earlier| earlier.to_string()))
     }
 
     /// Returns the key to write, and the earlier key if that is to be deleted afterwards. Unless the write `replaces` the
@@ -147,7 +153,7 @@ impl GridClient {
         collection: &CollectionName,
         name: &str,
         is_key: bool,
-    ) -> Result<Option<(ObjectKey, bool)>> {
+    ) -> Result<Option<Resolved>> {
         let find = |known: Captures| known.find(collection, name);
         if let Some((known, is_due)) = self.captures.get(collection) {
             if is_due {

@@ -105,7 +105,7 @@ impl Pages {
     pub(super) async fn resolve(&self) -> Result<()> {
         if let Some(resolved) = self.resolved.as_ref().filter(|resolved| resolved.get().is_none()) {
             let Selected { collection, pattern, .. } = &self.selected;
-            let stored = Box::pin(self.client.resolve_pattern(collection, pattern)).await?;
+            let stored = Box::pin(self.client.locate_pattern(collection, pattern)).await?;
             resolved.get_or_init(|| stored);
         }
         Ok(())

@@ -96,7 +96,9 @@ public:
     /// Like `list`, but holds only one page of each partition in memory.
     void for_each(const std::string& pattern, const ListOptions& options,
                   const std::function<void(Item)>& visit) const {
-        detail::Listing(client_, resolve_pattern(pattern), options).run(visit);
+        const auto stored = resolve(pattern);
+        const auto earlier = get_earlier(pattern, stored);
+        detail::Listing(client_, earlier && !get_stored(stored) ? earlier->key : resolve_pattern(pattern), options).run(visit);
     }
 
     /// By default, watches the changes after this call.
@@ -142,10 +144,10 @@ private:
         if (op == "put" && stored != key && client_.layout().is_series && client_.layout().formats < 8) {
             throw Refused({"UNSUPPORTED", "a put adds a sample to a series only once the upgrade to 0.5 is finalized"});
         }
-        const bool has_earlier = get_earlier(key, stored).has_value();
-        if (has_earlier && !replaces && !get_stored(stored)) stored = key;
+        const auto earlier = get_earlier(key, stored);
+        if (earlier && !replaces && !get_stored(stored)) stored = earlier->key;
         auto reply = client_.command(stored, std::move(request));
-        if (has_earlier && stored != key) client_.command(key, {detail::Parameters{{"op", "delete"}}});
+        if (earlier && stored != earlier->key) client_.command(earlier->key, {detail::Parameters{{"op", "delete"}}});
         return reply;
     }
 
@@ -176,8 +178,17 @@ private:
 
     /// Versions before 0.5 stored a name of two parts as an entry, which stands in until the captured key has a value.
     std::optional<Item> get_earlier(const std::string& name, const std::string& stored) const {
+        const auto head = client_.collection() + "/";
+        const auto key = depth_of(name) == 2 && name.rfind(head, 0) == 0 ? name.substr(head.size()) : name;
+        if (name == stored || depth_of(key) != 1 || detail::is_stored_entry(key.substr(key.find('/') + 1)) ||
+            resolve(key) != stored) {
+            return std::nullopt;
+        }
+        for (const auto& capture : client_.layout().captures) {
+            if (capture.own_name(key)) return std::nullopt;
+        }
         try {
-            return name != stored && depth_of(name) == 1 ? get_stored(name) : std::nullopt;
+            return get_stored(key);
         } catch (const Refused& error) {
             if (error.code() != "FORBIDDEN" && error.code() != "INVALID_KEY") throw;
             return std::nullopt;

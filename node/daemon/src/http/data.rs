@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
-use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::{Code, Plane};
 use odgm_shard_server::containment::planted_panic;
@@ -77,6 +76,11 @@ pub(super) async fn serve(
             objects.select_samples(&mut parameters)?;
         }
     }
+    let without_forbidden = |objects: Objects| {
+        let key = objects.of_earlier().and_then(|earlier| earlier.key(keys).ok());
+        let is_allowed = key.is_some_and(|key| visitor.check_query(&key).is_ok());
+        Objects { earlier: objects.earlier.filter(|_| is_allowed), ..objects }
+    };
     match target {
         Target::Meta(key) | Target::Admin(key) if is_read => {
             visitor.check_query(&key)?;
@@ -112,13 +116,9 @@ pub(super) async fn serve(
         Target::Meta(_) => Err(wrong_method("metadata can only be read", "GET, HEAD")),
         Target::Admin(_) => Err(wrong_method("administration uses GET and POST", "GET, HEAD, POST")),
         Target::Objects(objects) if !is_read => {
-            let mut objects = as_command(objects, &head.method, &mut parameters)?;
+            let objects = as_command(objects, &head.method, &mut parameters)?;
             visitor.check_query(&objects.key(keys)?)?;
-            let is_allowed = |key: &ObjectKey| {
-                let earlier = Objects { pattern: key.to_string(), ..objects.clone() };
-                earlier.key(keys).is_ok_and(|key| visitor.check_query(&key).is_ok())
-            };
-            objects.earlier = objects.earlier.iter().filter(|key| is_allowed(key)).cloned().collect();
+            let objects = without_forbidden(objects);
             single::command(&site, &seat, (objects, parameters, conditions), (headers, body)).await
         }
         Target::Objects(objects) => {
@@ -142,7 +142,7 @@ pub(super) async fn serve(
                 }
                 Plane::Data | Plane::Near if !is_list => {
                     seat.check_ordinary()?;
-                    single::read(&site, objects, parameters, &conditions).await
+                    single::read(&site, without_forbidden(objects), parameters, &conditions).await
                 }
                 Plane::Data | Plane::Near | Plane::Event => {
                     conditions.check_untagged()?;

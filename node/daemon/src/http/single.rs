@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use odgm_shard_client::{Consistency, RawRequest};
+use odgm_shard_client::RawRequest;
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::refusal::{JSON, former_partition};
 use odgm_shard_protocol::protocol::request::Body;
@@ -47,7 +47,13 @@ pub(super) async fn read(
     let decoder =
         objects.pattern.parse().ok().filter(|_| with_value).and_then(|key| objects.captured.decoder(&key));
     let client = client_at(&site.client, parameters.remove("at").as_ref())?;
-    let mut sample = client.send_raw(request(site, objects.clone(), parameters).await?).await?;
+    let mut found = client.send_raw(request(site, objects.clone(), parameters.clone()).await?).await;
+    if let Some(earlier) = objects.of_earlier()
+        && found.as_ref().is_err_and(|error| error.code() == Some(Code::NotFound))
+    {
+        found = Box::pin(client.send_raw(request(site, earlier, parameters).await?)).await;
+    }
+    let mut sample = found?;
     let numbers = numbers(&sample)?;
     let mut described = describe(&numbers);
     conditions.check_matching(tag(&numbers))?;
@@ -91,6 +97,10 @@ pub(super) async fn command(
 ) -> Result<Response> {
     add_request_id(headers, &mut parameters)?;
     let is_on_partition = objects.pattern.is_empty();
+    let replaces = parameters.get("op").is_some_and(|op| op == "put")
+        && conditions.is_empty()
+        && !parameters.keys().any(|name| name.starts_with("if_"));
+    let (objects, hidden) = Box::pin(locate(site, objects, replaces)).await?;
     let mut command = request(site, objects.clone(), parameters).await?;
     let _waiting = match command.waiting_time() {
         Some(_) => Some(seat.occupy(Kind::Waits)?),
@@ -103,13 +113,9 @@ pub(super) async fn command(
             topics::check_put(&objects.captured, &key, value)?;
         }
     }
-    let replaces = command.parameters.get("op").is_some_and(|op| op == "put" || op == "delete");
     let sample = write::send(&site.client, command, &conditions, current_tag(site, objects.clone())).await?;
-    // Clients read an earlier key in place of a captured one without a value.
-    for key in objects.earlier.iter().filter(|_| replaces) {
-        if Box::pin(site.client.find(&objects.collection, key, Consistency::Strongest)).await?.is_some() {
-            Box::pin(site.client.delete(&objects.collection, key, None, None)).await?;
-        }
+    if let Some(hidden) = hidden {
+        Box::pin(site.client.delete(&objects.collection, &hidden, None, None)).await?;
     }
     let (numbers, payload) = (numbers(&sample)?, sample.payload.unwrap_or_default());
     if is_on_partition {
@@ -126,6 +132,19 @@ pub(super) async fn command(
         reply["value"] = json!(String::from_utf8_lossy(&payload));
     }
     Ok((describe(&numbers), json_response(reply.to_string().as_bytes())).into_response())
+}
+
+/// Returns the key to write, and the earlier key if that is to be deleted afterwards. Unless the write `replaces` the value,
+/// it goes to the key that a read finds.
+async fn locate(site: &Site, objects: Objects, replaces: bool) -> Result<(Objects, Option<ObjectKey>)> {
+    let Some(earlier) = objects.of_earlier() else { return Ok((objects, None)) };
+    Ok(if current_tag(site, earlier.clone()).await?.is_none() {
+        (objects, None)
+    } else if replaces || current_tag(site, objects.clone()).await?.is_some() {
+        (objects.clone(), objects.earlier)
+    } else {
+        (earlier, None)
+    })
 }
 
 /// Reads metadata, or the state of the cluster.

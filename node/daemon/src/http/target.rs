@@ -45,7 +45,7 @@ pub(super) struct Objects {
     /// The captured keys of the collection. If they are narrowed, `pattern` may match others too.
     pub(super) captured: CapturedNames,
     /// Where clients before version 0.5 stored the key, if it was given by its own name.
-    pub(super) earlier: Vec<ObjectKey>,
+    pub(super) earlier: Option<ObjectKey>,
     /// The number of further types and versions of a ROS topic, which `pattern` omits.
     pub(super) other_keys: usize,
     /// Whether the partition has the suffix `.json`, which asks for a list as one JSON array.
@@ -103,7 +103,7 @@ impl Target {
             partition,
             pattern,
             captured: CapturedNames::default(),
-            earlier: Vec::new(),
+            earlier: None,
             other_keys: 0,
             is_array,
             is_whole,
@@ -143,7 +143,7 @@ impl Target {
             partition: None,
             pattern: "**".to_owned(),
             captured: CapturedNames::default(),
-            earlier: Vec::new(),
+            earlier: None,
             other_keys: 0,
             is_array: false,
             is_whole: false,
@@ -206,7 +206,7 @@ impl Objects {
         if self.pattern != "**" {
             return Err(invalid("with the parameter captured, the path must end in **"));
         }
-        self.earlier = self.captured.earlier_keys(&self.collection, &name);
+        self.earlier = self.captured.earlier_key(&self.collection, &name);
         let named = self.captured.matching(&name).or_else(|| topic(&self.captured, &self.collection, &name));
         self.captured = named.ok_or_else(|| invalid("the collection captures no such key"))?;
         self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;
@@ -269,6 +269,11 @@ impl Objects {
             ("", ..) => Err(invalid(SHAPE)),
             (pattern, ..) => Ok(keys.matching(self.plane, &self.collection, chunk, pattern)?),
         }
+    }
+
+    /// Returns the same request for the earlier key.
+    pub(super) fn of_earlier(&self) -> Option<Objects> {
+        Some(Objects { pattern: self.earlier.as_ref()?.to_string(), earlier: None, ..self.clone() })
     }
 
     pub(super) fn has_wildcard(&self) -> bool {

@@ -68,6 +68,20 @@ def resolve(collection: str, captures: Sequence[Capture], name: str) -> str | No
     is_key = "/" not in rest
     if not rest or (is_key and "%" in first):
         return None
-    is_stored_form = is_key and ("%" in rest or _OWN_ENTRY.fullmatch(rest))
-    names = [name] if is_stored_form else [name, f"{collection}/{name}"]
+    names = [name] if is_key and _is_stored_entry(rest) else [name, f"{collection}/{name}"]
     return next(filter(None, (capture.stored_key(whole) for whole in names for capture in captures)), None)
+
+
+def earlier_key(collection: str, captures: Sequence[Capture], name: str) -> str | None:
+    """Returns the key under which clients before version 0.5 stored an own name, if that has a spelling of two parts."""
+    spelling = name.removeprefix(f"{collection}/") if name.count("/") == 2 else name
+    first, _, rest = spelling.partition("/")
+    if "/" in rest or "@" in (first[:1], rest[:1]) or _is_stored_entry(rest):
+        return None
+    stored = resolve(collection, captures, spelling)
+    is_captured = any(capture.own_name(spelling) for capture in captures)
+    return spelling if stored and not is_captured and stored == resolve(collection, captures, name) else None
+
+
+def _is_stored_entry(entry: str) -> bool:
+    return "%" in entry or _OWN_ENTRY.fullmatch(entry) is not None

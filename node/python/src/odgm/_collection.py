@@ -86,9 +86,10 @@ class Collection:
 
     async def _get_named(self, name: str, at: _past.At | None, *, local: bool) -> Item | None:
         stored = await self._client.resolve(self.name, name)
-        if (item := await self._get(stored, at, local=local)) is None and _names.is_earlier_key(name, stored):
+        item = await self._get(stored, at, local=local)
+        if item is None and (earlier := await _names.earlier(self._client, self.name, name, stored)):
             with contextlib.suppress(Forbidden):
-                return await self._get(name, at, local=local)
+                return await self._get(earlier, at, local=local)
         return item
 
     async def stored_key(self, name: str) -> str:
@@ -154,7 +155,8 @@ class Collection:
         else:
             found = await self._get_stored(stored.values(), local=local)
         for name, key in stored.items():
-            if key not in found and _names.is_earlier_key(name, key) and (item := await self._get_named(name, past, local=local)):
+            has_earlier = key not in found and await _names.earlier(self._client, self.name, name, key)
+            if has_earlier and (item := await self._get_named(name, past, local=local)):
                 found[key] = item
         return {name: found[key] for name, key in stored.items() if key in found}
 
@@ -179,7 +181,7 @@ class Collection:
             commands.append((stored[name], Request(parameters, *_encode.payload(value, encoding))))
         written = await _many.write(self._client, self.name, commands)
         with contextlib.suppress(Forbidden):
-            earlier = [name for name in own_names if _names.is_earlier_key(name, stored[name])]
+            earlier = [key for name in own_names if (key := await _names.earlier(self._client, self.name, name, stored[name]))]
             for name in await self._get_stored(earlier, local=False) if earlier else ():
                 await _names.delete(self._client, self.name, name)
         return {name: written[key] for name, key in stored.items()}

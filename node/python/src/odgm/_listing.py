@@ -13,6 +13,7 @@ from ._capture import may_be_name
 from ._client import Client
 from ._errors import InvalidParameter, WrongPartition
 from ._iteration import fails_after_cancellation
+from ._names import locate_pattern
 from ._past import At, read_all
 from ._previous import PreviousValues
 from ._values import Event, Item, Moment, key_order
@@ -96,7 +97,7 @@ class Listing:
 
     async def start(self) -> None:
         if self._may_be_name:
-            self._pattern = _encode.pattern(await self._client.resolve_pattern(self._collection, self._pattern))
+            self._pattern = _encode.pattern(await locate_pattern(self._client, self._collection, self._pattern))
             self._may_be_name = False
         # A cached number would omit partitions if the collection was repartitioned.
         if not self._count:

@@ -5,10 +5,12 @@ until that has a value, and is deleted with the next write of that.
 """
 
 import contextlib
+import math
 
 from . import _encode, _single
 from ._attempt import Request
 from ._batch_format import Body
+from ._capture import earlier_key
 from ._client import Client
 from ._errors import Forbidden, NotFound, Unsupported
 
@@ -16,8 +18,9 @@ _NAMED_SAMPLES = 8
 """The cluster format from which a put on a series stores a sample."""
 
 
-def is_earlier_key(name: str, stored: str) -> bool:
-    return name != stored and name.count("/") == 1 and "@" not in (name[0], name.partition("/")[2][:1])
+async def earlier(client: Client, collection: str, name: str, stored: str) -> str | None:
+    """Returns the earlier key of a name that was resolved to `stored`."""
+    return None if name == stored else earlier_key(collection, await client.captures(collection, math.inf), name)
 
 
 async def locate(client: Client, collection: str, name: str, *, is_put: bool, replaces: bool) -> tuple[str, str | None]:
@@ -28,9 +31,16 @@ async def locate(client: Client, collection: str, name: str, *, is_put: bool, re
     stored = await client.resolve(collection, name)
     if is_put and stored != name:
         await check_put(client, collection)
-    if not (is_earlier_key(name, stored) and await _has_value(client, collection, name)):
+    key = await earlier(client, collection, name, stored)
+    if key is None or not await _has_value(client, collection, key):
         return stored, None
-    return (stored, name) if replaces or await _has_value(client, collection, stored) else (name, None)
+    return (stored, key) if replaces or await _has_value(client, collection, stored) else (key, None)
+
+
+async def locate_pattern(client: Client, collection: str, name: str) -> str:
+    """Returns the stored keys for a list of a name, or its earlier key if a read finds that."""
+    key, _ = await locate(client, collection, name, is_put=False, replaces=False)
+    return await client.resolve_pattern(collection, name) if key == await client.resolve(collection, name) else key
 
 
 async def check_put(client: Client, collection: str) -> None:

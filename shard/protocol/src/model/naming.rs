@@ -52,18 +52,15 @@ pub fn resolve(collection: &CollectionName, captures: &[Naming], name: &str) -> 
         .find_map(|name| captures.iter().find(|capture| intersects(&capture.keys, &name))?.stored_key(&name))
 }
 
-/// Returns the keys under which clients before version 0.5 stored an own name: those of its spellings with two parts.
-pub fn earlier_keys(collection: &CollectionName, captures: &[Naming], name: &str) -> Vec<ObjectKey> {
+/// Returns the key under which clients before version 0.5 stored an own name, if that has a spelling of two parts. It is
+/// never a key with another meaning.
+pub fn earlier_key(collection: &CollectionName, captures: &[Naming], name: &str) -> Option<ObjectKey> {
     let short = name.strip_prefix(collection.as_str()).and_then(|rest| rest.strip_prefix('/'));
-    let stored =
-        captures.iter().find(|capture| keyexpr::new(name).is_ok_and(|it| intersects(&capture.keys, it)));
-    let Some(stored) = stored.and_then(|capture| capture.stored_key(name)) else { return Vec::new() };
-    let spellings = short.into_iter().chain([name]);
-    spellings
-        .filter(|spelling| resolve(collection, captures, spelling).as_ref() == Some(&stored))
-        .filter_map(|spelling| spelling.parse().ok())
-        .filter(|key| captures.iter().all(|capture| capture.original_key(key).is_none()))
-        .collect()
+    let spelling = short.filter(|short| short.contains('/')).unwrap_or(name);
+    let key = spelling.parse().ok().filter(|key| !is_stored_form(key))?;
+    let stored = resolve(collection, captures, spelling)?;
+    let is_captured = captures.iter().any(|capture| capture.original_key(&key).is_some());
+    (!is_captured && resolve(collection, captures, name) == Some(stored)).then_some(key)
 }
 
 /// Returns whether a key is no short form of a name, because it has an escape or an entry that odgm names.

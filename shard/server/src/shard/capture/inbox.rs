@@ -18,7 +18,7 @@ use super::backlog::{Backlog, Number};
 use super::probes::Probes;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
-use super::wildcard::Wildcard;
+use super::wildcard::{Earlier, Wildcard};
 use super::withdrawn::Withdrawn;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
@@ -223,6 +223,11 @@ impl CaptureInbox {
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
+    /// See [`Capture::earlier_key`].
+    pub(super) fn earlier_key(&self, name: &str) -> Option<ObjectKey> {
+        Capture::earlier_key(&self.collection, self.captures.borrow().iter().map(Arc::as_ref), name)
+    }
+
     pub(super) fn offer_sample(
         &self,
         capture: &Capture,
@@ -284,7 +289,13 @@ impl CaptureInbox {
         true
     }
 
-    pub(super) fn offer_wildcard(&self, capture: Arc<Capture>, keys: KeyExpr<'static>, value: Option<Value>) {
+    pub(super) fn offer_wildcard(
+        &self,
+        capture: Arc<Capture>,
+        keys: KeyExpr<'static>,
+        value: Option<Value>,
+        earlier: Option<Earlier>,
+    ) {
         let (role, bytes, fingerprint) =
             (self.role(), weight(value.as_ref()) + keys.len(), fingerprint(value.as_ref()));
         let mut publishers = self.publishers();
@@ -292,8 +303,17 @@ impl CaptureInbox {
         let reserved = self.budgets(role)[..2].iter().find_map(|budget| budget.reserve(bytes));
         let Some(_reservation) = reserved.map(Arc::new) else { return self.count_overload(role) };
         let until = (role != Role::Serving).then_some(arrival.wall);
-        let wildcard =
-            Wildcard { capture, keys, value, fingerprint, arrival, until, after: None, _reservation };
+        let wildcard = Wildcard {
+            capture,
+            keys,
+            earlier,
+            value,
+            fingerprint,
+            arrival,
+            until,
+            after: None,
+            _reservation,
+        };
         publishers
             .keys()
             .iter()

@@ -13,6 +13,7 @@ use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};
 use super::sample::{Arrival, DropReason};
+use super::wildcard::Earlier;
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -207,11 +208,9 @@ impl Route {
     }
 
     /// Clients read an earlier key in place of a captured one without a value, so it must not survive a delete.
-    fn delete_earlier_keys(&self, name: &str) {
+    fn delete_earlier_key(&self, name: &str) {
         let Some(any) = self.layouts.values().flat_map(HashMap::values).next() else { return };
-        let captures = any.captures.borrow().clone();
-        let keys = contain(|| Capture::earlier_keys(&any.collection, captures.iter().map(Arc::as_ref), name));
-        for key in keys.unwrap_or_default() {
+        if let Ok(Some(key)) = contain(|| any.earlier_key(name)) {
             self.inboxes_of(&key)
                 .for_each(|inbox| inbox.offer_sample(&self.capture, key.clone(), None, None));
         }
@@ -221,7 +220,10 @@ impl Route {
         let (name, sample) = Published::new(sample, source);
         if name.contains('*') {
             let offer = |inbox: &Arc<CaptureInbox>| {
-                inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone());
+                let earlier = sample.value.is_none().then(|| Earlier::of(inbox, &name)).into_iter().flatten();
+                for earlier in [None].into_iter().chain(earlier.map(Some)) {
+                    inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone(), earlier);
+                }
             };
             let layouts = self.layouts.values().filter(|_| self.capture.series.is_none());
             return layouts.flat_map(HashMap::values).for_each(offer);
@@ -235,7 +237,7 @@ impl Route {
         };
         let key = Subject { capture: &self.capture, name: &name, stored: &stored };
         if sample.value.is_none() {
-            self.delete_earlier_keys(&name);
+            self.delete_earlier_key(&name);
         }
         let mut inboxes = self.inboxes_of(&stored);
         if let Some(first) = inboxes.next() {

@@ -299,7 +299,7 @@ impl<R: Runtime> CaptureTask<R> {
         }
     }
 
-    /// Settles the deletes of [earlier keys](crate::cluster::capture::Capture::earlier_keys) that have no value.
+    /// Settles the deletes of [earlier keys](crate::cluster::capture::Capture::earlier_key) that have no value.
     async fn without_absent_earlier_keys(&mut self, samples: Vec<Taken>) -> Vec<Taken> {
         let is_earlier = |it: &Taken| matches!(&it.step, Step::Delete { key } if key.entry.is_some() && self.inbox.capture_of(key).is_none());
         if !samples.iter().any(is_earlier) {

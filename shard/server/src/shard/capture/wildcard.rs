@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use odgm_shard_protocol::object::{ObjectKey, Value};
-use odgm_transport::{KeyExpr, intersects};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
+use odgm_transport::{KeyExpr, intersects, keyexpr};
 
+use super::inbox::CaptureInbox;
 use super::sample::{Arrival, HeldSample};
 use crate::Result;
 use crate::cluster::capture::Capture;
 use crate::shard::budget::Reservation;
-use crate::state::ObjectView;
+use crate::state::{ObjectView, Selection};
 
 /// Maximum number of keys that one page reads.
 const PAGE_KEYS: usize = 2048;
@@ -20,6 +21,8 @@ const PAGE_BYTES: usize = 2 << 20;
 pub(super) struct Wildcard {
     pub(super) capture: Arc<Capture>,
     pub(super) keys: KeyExpr<'static>,
+    /// Makes a delete apply to earlier keys instead of the captured ones.
+    pub(super) earlier: Option<Earlier>,
     pub(super) value: Option<Value>,
     pub(super) fingerprint: u64,
     pub(super) arrival: Arrival,
@@ -28,6 +31,36 @@ pub(super) struct Wildcard {
     /// The last key of the previous page.
     pub(super) after: Option<ObjectKey>,
     pub(super) _reservation: Arc<Reservation>,
+}
+
+/// The [earlier keys](Capture::earlier_key) of one spelling of the names that a key expression matches.
+#[derive(Debug, Clone)]
+pub(super) struct Earlier {
+    collection: CollectionName,
+    captures: Vec<Arc<Capture>>,
+    /// What this spelling omits from the start of a name.
+    omitted: String,
+    pattern: String,
+}
+
+impl Earlier {
+    pub(super) fn of(inbox: &CaptureInbox, keys: &str) -> impl Iterator<Item = Earlier> {
+        [String::new(), format!("{}/", inbox.collection)].into_iter().filter_map(move |omitted| {
+            let names = KeyExpr::try_from(format!("{omitted}*/*")).ok()?;
+            intersects(&names, keyexpr::new(keys).ok()?).then(|| Earlier {
+                collection: inbox.collection.clone(),
+                captures: inbox.captures.borrow().clone(),
+                pattern: keys.strip_prefix(&omitted).unwrap_or("*/*").to_owned(),
+                omitted,
+            })
+        })
+    }
+
+    fn name_of(&self, key: &ObjectKey) -> Option<KeyExpr<'static>> {
+        let name = format!("{}{}/{}", self.omitted, key.object, key.entry.as_ref()?);
+        let earlier = Capture::earlier_key(&self.collection, self.captures.iter().map(Arc::as_ref), &name);
+        KeyExpr::try_from(name).ok().filter(|_| earlier.as_ref() == Some(key))
+    }
 }
 
 /// Stored keys that match, with their commit times.
@@ -40,12 +73,23 @@ pub(super) struct Page {
 
 impl Wildcard {
     pub(super) fn matches(&self, key: &ObjectKey) -> bool {
-        self.capture.original_key(key).is_some_and(|key| intersects(&self.keys, &key))
+        let name = match &self.earlier {
+            None => self.capture.original_key(key),
+            Some(earlier) => earlier.name_of(key).filter(|name| intersects(self.capture.keys(), name)),
+        };
+        name.is_some_and(|name| intersects(&self.keys, &name))
+    }
+
+    fn selection(&self) -> Selection {
+        match &self.earlier {
+            None => self.capture.selection(&self.keys),
+            Some(earlier) => Selection::new([earlier.pattern.split('/').collect()]),
+        }
     }
 
     /// Returns whether a later page may change one of these keys or, for an own value, its entries.
     pub(super) fn concerns(&self, keys: &[ObjectKey]) -> bool {
-        let selection = self.capture.selection(&self.keys);
+        let selection = self.selection();
         keys.iter().any(|key| {
             selection.contains(key) && self.after.as_ref().is_none_or(|after| after.object <= key.object)
         })
@@ -68,7 +112,7 @@ impl Wildcard {
 
     /// Blocks on disk I/O.
     pub(super) fn next_page(&self, view: &ObjectView) -> Result<Page> {
-        let (selection, mut page, mut bytes) = (self.capture.selection(&self.keys), Page::default(), 0);
+        let (selection, mut page, mut bytes) = (self.selection(), Page::default(), 0);
         for (count, row) in (1..).zip(view.list(&selection.without_payloads(), self.after.as_ref())) {
             let (key, record) = row?;
             bytes += record.value.size();

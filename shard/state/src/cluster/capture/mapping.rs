@@ -74,13 +74,13 @@ impl Capture {
         self.naming.stored_key(key)
     }
 
-    /// Returns the [earlier keys](naming::earlier_keys) of an own name in a collection with these captures.
-    pub fn earlier_keys<'a>(
+    /// Returns the [earlier key](naming::earlier_key) of an own name in a collection with these captures.
+    pub fn earlier_key<'a>(
         collection: &CollectionName,
         captures: impl IntoIterator<Item = &'a Capture>,
         name: &str,
-    ) -> Vec<ObjectKey> {
-        naming::earlier_keys(
+    ) -> Option<ObjectKey> {
+        naming::earlier_key(
             collection,
             &Vec::from_iter(captures.into_iter().map(|it| it.naming.clone())),
             name,

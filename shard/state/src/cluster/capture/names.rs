@@ -110,9 +110,9 @@ impl CapturedNames {
         }
     }
 
-    /// See [`Capture::earlier_keys`].
-    pub fn earlier_keys(&self, collection: &CollectionName, name: &str) -> Vec<ObjectKey> {
-        Capture::earlier_keys(collection, &self.captures, name)
+    /// See [`Capture::earlier_key`].
+    pub fn earlier_key(&self, collection: &CollectionName, name: &str) -> Option<ObjectKey> {
+        Capture::earlier_key(collection, &self.captures, name)
     }
 
     /// Returns whether a stored key remains after narrowing.

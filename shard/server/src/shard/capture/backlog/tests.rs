@@ -25,6 +25,7 @@ fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bo
     let wildcard = Wildcard {
         capture: capture.clone(),
         keys: "fleet/*".try_into().unwrap(),
+        earlier: None,
         value: wildcard,
         fingerprint,
         arrival: ARRIVAL,

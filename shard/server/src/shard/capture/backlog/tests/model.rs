@@ -59,6 +59,7 @@ impl Model {
         let wildcard = Wildcard {
             capture: self.capture.clone(),
             keys: "fleet/*".try_into().unwrap(),
+            earlier: None,
             fingerprint: fingerprint(value.as_ref()),
             value,
             arrival,
