@@ -98,6 +98,7 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         (["collections", name], Some("update" | "restored")) => collections::update(call, name).await,
         (["collections", name], Some("promote" | "demote")) => collections::set_role(call, name).await,
         (["collections", name], Some("backed_up")) => collections::record_backup(call, name).await,
+        (["collections", name], Some("robots")) => admin.fleet.roster(name, request.parameter("id")),
         (["collections", name], Some("adopt")) => fleet::adopt(call, name).await,
         (["collections", name], Some("repartition")) => collections::repartition(call, name).await,
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
@@ -128,7 +129,7 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(
             op,
-            "status, create, update, apply, plan, delete, repartition, promote, demote, backed_up, adopt, restore or restored",
+            "status, create, update, apply, plan, delete, repartition, promote, demote, backed_up, robots, adopt, restore or restored",
         )),
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::CollectionRole;
-use odgm_shard_protocol::object::{CollectionName, ObjectKey};
-use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::map::{FLEET_FORMAT, FLEET_OBJECT};
 use odgm_shard_server::cluster::{ClusterMap, formats, records};
 use odgm_shard_server::replication::{Role, ShardState};
@@ -110,6 +110,11 @@ impl Fleet {
         self.with(|register| register.remove(keys))
     }
 
+    /// Returns the roster of a collection, unless it still has the tag `known`.
+    pub(crate) fn roster(&self, collection: &str, known: Option<&str>) -> Result<serde_json::Value, Refusal> {
+        self.with(|register| roster::list(register.records(), collection, known))
+    }
+
     /// Applies and stores changes of the roster of another site.
     pub(crate) async fn adopt(
         &self,
@@ -178,20 +183,6 @@ impl Fleet {
     fn accept(&self, plane: &str, query: &Query) -> Result<Sample, Refusal> {
         let path = query.key.as_str().strip_prefix(plane).unwrap_or_default();
         let payload = query.payload.as_deref().unwrap_or_default();
-        let reply = |payload: Bytes| Sample {
-            key: query.key.clone(),
-            payload: Some(payload),
-            encoding: String::new(),
-            attachment: None,
-            timestamp: None,
-        };
-        let given = parameters::pairs(&query.parameters).unwrap_or_default();
-        if payload.is_empty() && given.get("op").is_some_and(|op| op == "list") {
-            let (collection, known) = (CollectionName::parse(path)?, given.get("unless").map(String::as_str));
-            let roster =
-                self.with(|register| roster::list(register.records(), collection.as_str(), known))?;
-            return Ok(reply(roster.to_string().into()));
-        }
         let record = Record::parse(path, payload, unix_ms(CoreRuntime::wall_clock()))?;
         if !self.member.records().collections.keys().any(|name| name.as_str() == record.collection) {
             let code = if self.member.awaits_collection(&record.collection) {
@@ -204,7 +195,14 @@ impl Fleet {
         if self.with(|register| register.insert(record, self.member.now()))?? {
             self.added.notify_one();
         }
-        Ok(reply(Bytes::new()))
+        let payload = Some(Bytes::new());
+        Ok(Sample {
+            key: query.key.clone(),
+            payload,
+            encoding: String::new(),
+            attachment: None,
+            timestamp: None,
+        })
     }
 
     /// Stores the records as they become due. Without robots, it sets no timer.

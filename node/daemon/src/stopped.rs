@@ -67,7 +67,7 @@ impl StoppedNode {
         self.membership.cluster
     }
 
-    /// Returns the syncs and mirrors of robots with a collection, as `@fleet` lists them.
+    /// Returns the syncs and mirrors of robots with a collection, as `op=robots` lists them.
     pub fn roster(&self, collection: &str) -> serde_json::Value {
         fleet::roster_in(&self.robots, collection)
     }

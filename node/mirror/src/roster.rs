@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use odgm_shard_client::{ClientError, GridClient, RawRequest};
+use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::{Body, Code};
-use odgm_transport::KeyExpr;
+use odgm_shard_protocol::protocol::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,18 +18,19 @@ const BATCH: usize = 24;
 /// The syncs and mirrors of robots, by names that nodes choose. Only nodes interpret them.
 pub type Roster = BTreeMap<String, Value>;
 
-/// A reply of `@fleet`.
+/// A reply to `op=robots`.
 #[derive(Debug, Default, Deserialize)]
 pub struct Listed {
+    /// Empty if the node cannot list them.
     tag: String,
     /// `None` if they have not changed, or the node cannot list them.
     pub syncs: Option<Roster>,
 }
 
-/// Returns the roster of a collection on a node of version 0.4 or later. The former lists none.
+/// Returns the roster of a collection. Nodes before version 0.5 list none.
 ///
 /// # Errors
-/// As [`GridClient::send_raw`].
+/// As [`GridClient::admin`].
 pub async fn read(client: &GridClient, collection: &CollectionName) -> Result<Roster, ClientError> {
     Ok(list(client, collection, None).await?.syncs.unwrap_or_default())
 }
@@ -40,14 +40,11 @@ async fn list(
     collection: &CollectionName,
     known: Option<&str>,
 ) -> Result<Listed, ClientError> {
-    let key = KeyExpr::try_from(format!("{}/@fleet/{collection}", client.options().keys.root()))
-        .map_err(|error| ClientError::Invalid(error.to_string()))?;
-    let given = [("op", "list")].into_iter().chain(known.map(|tag| ("unless", tag)));
-    let parameters = given.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let request = RawRequest { key, collection: None, parameters, body: Body::default(), changes: false };
-    match Box::pin(client.send_raw(request)).await {
+    let (path, parameters) =
+        (format!("collections/{collection}"), Vec::from_iter(known.map(|tag| ("id", tag))));
+    match Box::pin(client.admin(&path, Some("robots"), &parameters, None)).await {
         Err(error) if error.code() == Some(Code::InvalidParameter) => Ok(Listed::default()),
-        reply => serde_json::from_slice(&reply?.payload.unwrap_or_default())
+        reply => serde_json::from_value(reply?)
             .map_err(|error| ClientError::Malformed(format!("invalid list of robots: {error}"))),
     }
 }
@@ -83,7 +80,7 @@ pub(crate) async fn follow(
     attempt: impl Future<Output = Result<(), Problem>>,
 ) -> Result<(), Problem> {
     // Robots name the collection, so they would not find a copy with another name.
-    if source.name != target.name || [source, target].iter().any(|end| end.identity.tag.is_none()) {
+    if source.name != target.name {
         return attempt.await;
     }
     let (mut known, mut has_failed) = (None, false);
@@ -114,6 +111,9 @@ pub(crate) async fn follow(
 
 /// Returns the tag of the source's roster.
 async fn copy(source: &End, target: &End, known: Option<&str>) -> Result<String, ClientError> {
+    if known == Some("") {
+        return Ok(String::new());
+    }
     let Listed { tag, syncs } = list(&source.client, &source.name, known).await?;
     if let Some(wanted) = syncs {
         adopt(&target.client, &target.name, &wanted, &read(&target.client, &target.name).await?).await?;

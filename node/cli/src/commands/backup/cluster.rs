@@ -91,13 +91,7 @@ async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<V
 
 /// Returns the robots of a collection. Its objects are worth a backup without them.
 async fn robots(client: &GridClient, name: &CollectionName) -> Roster {
-    let read = async {
-        match client.identity(name, None).await?.tag {
-            Some(_) => roster::read(client, name).await,
-            None => Ok(Roster::new()),
-        }
-    };
-    Box::pin(read).await.unwrap_or_else(|error| {
+    Box::pin(roster::read(client, name)).await.unwrap_or_else(|error| {
         output::say(&format!("warning: the backup lacks the list of the robots of {name}: {error}"));
         Roster::new()
     })
