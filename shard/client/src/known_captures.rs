@@ -1,17 +1,13 @@
 //! The captures of the collections that a client uses.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use odgm_shard_protocol::model::naming::{Naming, earlier_key, resolve};
+use odgm_shard_protocol::model::naming::Naming;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use serde::Deserialize;
-use tokio::sync::oneshot;
-
-use super::names::Resolved;
-use super::{Result, Watch};
 
 /// The age at which captures are fetched again.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -32,20 +28,8 @@ pub(super) struct Captures {
     pub(super) is_series: bool,
 }
 
-impl Captures {
-    /// Returns what an own name means.
-    pub(super) fn find(&self, collection: &CollectionName, name: &str) -> Option<Resolved> {
-        let key = resolve(collection, &self.namings, name)?;
-        Some(Resolved {
-            key,
-            earlier: earlier_key(collection, &self.namings, name),
-            is_series: self.is_series,
-        })
-    }
-}
-
-/// The name that a watch was given, and where it receives its replacement if that is an own name.
-pub(super) type Unresolved = (String, oneshot::Sender<Result<Watch>>);
+/// Waits for the captures of a collection.
+pub(super) type Waiter = dyn Fn(&Captures) + Send + Sync;
 
 /// The captures of the collections whose metadata was fetched.
 #[derive(Debug, Default)]
@@ -54,24 +38,20 @@ pub(super) struct KnownCaptures(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     known: HashMap<CollectionName, Captures>,
-    unresolved: HashMap<CollectionName, Vec<Unresolved>>,
+    waiters: Vec<(CollectionName, Weak<Waiter>)>,
 }
 
 impl KnownCaptures {
-    /// First passes the waiting watches to `resolve`, so that they see the writes to which the captures lead.
-    pub(super) fn set(
-        &self,
-        collection: &CollectionName,
-        described: &[Described],
-        resolve: impl Fn(&Captures, Unresolved),
-    ) {
+    /// Tells the waiters before anything else can use the captures.
+    pub(super) fn set(&self, collection: &CollectionName, described: &[Described]) {
         let namings = described
             .iter()
             .filter_map(|it| Naming::new(&it.keys, it.strip_prefix == Some(true), it.object_chunks));
         let is_series = described.iter().any(|it| it.series.is_some());
         let captures = Captures { requested: Instant::now(), namings: namings.collect(), is_series };
         let mut state = self.0.lock().unpoisoned();
-        state.unresolved.remove(collection).into_iter().flatten().for_each(|watch| resolve(&captures, watch));
+        let waiters = state.waiters.extract_if(.., |(name, _)| name == collection);
+        waiters.filter_map(|(_, waiter)| waiter.upgrade()).for_each(|waiter| waiter(&captures));
         state.known.insert(collection.clone(), captures);
     }
 
@@ -90,24 +70,14 @@ impl KnownCaptures {
         Some((known.clone(), is_due))
     }
 
-    /// Returns the captures, or else keeps the watch until they are known.
-    pub(super) fn get_or_keep(&self, collection: &CollectionName, watch: Unresolved) -> Option<Captures> {
+    /// Returns the captures, or else tells the waiter once they are known, unless it has been dropped.
+    pub(super) fn get_or_wait(&self, collection: &CollectionName, waiter: &Arc<Waiter>) -> Option<Captures> {
         let mut state = self.0.lock().unpoisoned();
         let known = state.known.get(collection).cloned();
         if known.is_none() {
-            state.unresolved.entry(collection.clone()).or_default().push(watch);
+            state.waiters.retain(|(_, waiter)| waiter.strong_count() > 0);
+            state.waiters.push((collection.clone(), Arc::downgrade(waiter)));
         }
         known
-    }
-
-    /// Returns whether a watch still waits for the captures.
-    pub(super) fn is_awaited(&self, collection: &CollectionName) -> bool {
-        let state = self.0.lock().unpoisoned();
-        state.unresolved.get(collection).into_iter().flatten().any(|(_, watch)| !watch.is_closed())
-    }
-
-    /// Lets the waiting watches go on with their patterns.
-    pub(super) fn release_watches(&self, collection: &CollectionName) {
-        self.0.lock().unpoisoned().unresolved.remove(collection);
     }
 }

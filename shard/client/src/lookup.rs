@@ -152,7 +152,7 @@ impl GridClient {
         let question = Question { call, collection: None, rid: None, changes: false, repeats };
         let answer = self.ask(&question).await?;
         let Remembers { rid_window_ms, formats, capture } = wire::json(&answer)?;
-        self.captures.set(collection, &capture, |captures, watch| self.rewatch(collection, captures, watch));
+        self.captures.set(collection, &capture);
         self.formats.store(formats, Ordering::Relaxed);
         if let Some(window) = rid_window_ms {
             self.rid_window_ms.store(window, Ordering::Relaxed);

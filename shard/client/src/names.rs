@@ -4,13 +4,16 @@
 //! captured one until that has a value, and is deleted with the next write of that.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_shard_protocol::model::naming::{earlier_key, resolve};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_storage_base::unpoisoned::Unpoisoned;
 use tokio::sync::oneshot;
 
-use super::known_captures::{Captures, Unresolved};
+use super::known_captures::{Captures, Waiter};
 use super::{ClientError, Consistency, GridClient, Result, Watch};
 
 /// The cluster format from which a put on a series stores a sample.
@@ -20,15 +23,25 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 const NO_NAMED_SAMPLES: &str =
     "the key is a series, and a put adds a sample only once the upgrade to version 0.5 is finalized";
 
+/// Where a watch receives its replacement. Without one, it goes on as it is.
+type Replacement = Arc<Mutex<Option<oneshot::Sender<Result<Watch>>>>>;
+
 /// What a name means.
 pub(super) struct Resolved {
     pub(super) key: ObjectKey,
     /// Where an earlier client would have stored it.
     pub(super) earlier: Option<ObjectKey>,
-    pub(super) is_series: bool,
+    is_series: bool,
 }
 
 impl Resolved {
+    /// Returns `None` unless the name is an own name.
+    fn of(collection: &CollectionName, captures: &Captures, name: &str) -> Option<Self> {
+        let Captures { namings, is_series, .. } = captures;
+        let key = resolve(collection, namings, name)?;
+        Some(Resolved { key, earlier: earlier_key(collection, namings, name), is_series: *is_series })
+    }
+
     /// Returns the keys that change when the name does. For a series, those are its samples.
     pub(super) fn pattern(&self) -> String {
         format!("{}{}", self.key, if self.is_series { "/*" } else { "" })
@@ -64,41 +77,42 @@ impl GridClient {
             return self.watch(collection, name);
         }
         let (sender, replacement) = oneshot::channel();
-        if let Some(known) = self.captures.get_or_keep(collection, (name.to_owned(), sender)) {
-            let stored = known.find(collection, name).as_ref().map(Resolved::pattern);
+        let sender = Arc::new(Mutex::new(Some(sender)));
+        let waiter = self.replacing_watch(collection.clone(), name.to_owned(), sender.clone());
+        if let Some(known) = self.captures.get_or_wait(collection, &waiter) {
+            let stored = Resolved::of(collection, &known, name).as_ref().map(Resolved::pattern);
             return self.watch(collection, stored.as_deref().unwrap_or(name));
         }
         let mut watch = self.watch(collection, name)?;
+        watch.replacement = Some(replacement);
+        let (client, collection) = (self.clone(), collection.clone());
+        let fetch = async move {
+            let _waiter = waiter;
+            let is_awaited = || sender.lock().unpoisoned().as_ref().is_some_and(|it| !it.is_closed());
+            let is_passing =
+                |error: ClientError| error.is_outage() || error.code() == Some(Code::NoCollection);
+            while is_awaited() && client.meta(&collection).await.is_err_and(is_passing) {
+                tokio::time::sleep(WATCH_PAUSE).await;
+            }
+        };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            watch.replacement = Some(replacement);
-            runtime.spawn(self.clone().fetch_for_watches(collection.clone()));
+            runtime.spawn(self.closing.clone().run_until_cancelled_owned(Box::pin(fetch)));
         }
         Ok(watch)
     }
 
-    async fn fetch_for_watches(self, collection: CollectionName) {
-        let is_passing = |error: ClientError| error.is_outage() || error.code() == Some(Code::NoCollection);
-        let fetch = async {
-            while self.captures.is_awaited(&collection) && self.meta(&collection).await.is_err_and(is_passing)
-            {
-                tokio::time::sleep(WATCH_PAUSE).await;
+    /// Returns a waiter that sends the watch of the stored key if the name turns out to be an own name. It subscribes before
+    /// this client can write to that key.
+    fn replacing_watch(&self, collection: CollectionName, name: String, sender: Replacement) -> Arc<Waiter> {
+        let client = self.clone();
+        Arc::new(move |captures| {
+            let stored =
+                Resolved::of(&collection, captures, &name).map(|it| it.pattern()).filter(|it| *it != name);
+            let sender = sender.lock().unpoisoned().take();
+            if let Some((sender, stored)) = sender.zip(stored) {
+                drop(sender.send(client.watch(&collection, &stored)));
             }
-        };
-        self.closing.run_until_cancelled(Box::pin(fetch)).await;
-        self.captures.release_watches(&collection);
-    }
-
-    /// Replaces a watch that has waited for the captures, if it was given an own name.
-    pub(super) fn rewatch(
-        &self,
-        collection: &CollectionName,
-        captures: &Captures,
-        (name, watch): Unresolved,
-    ) {
-        if let Some(stored) = captures.find(collection, &name).map(|it| it.pattern()).filter(|it| *it != name)
-        {
-            drop(watch.send(self.watch(collection, &stored)));
-        }
+        })
     }
 
     /// Like [`GridClient::resolve_pattern`], but returns the earlier key of a name if a read finds that.
@@ -154,7 +168,7 @@ impl GridClient {
         name: &str,
         is_key: bool,
     ) -> Result<Option<Resolved>> {
-        let find = |known: Captures| known.find(collection, name);
+        let find = |known: Captures| Resolved::of(collection, &known, name);
         if let Some((known, is_due)) = self.captures.get(collection) {
             if is_due {
                 let (client, collection) = (self.clone(), collection.clone());

@@ -5,18 +5,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::composite::{DataBackend, Layers, is_damage, replica_files, staging};
+use crate::composite::{DataBackend, Layers, is_damage, replica_files};
 use crate::data::fjall::{FjallData, log_journal, salvage};
 use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
+use crate::disk::dirs::sync_dir;
 use crate::disk::{Disk, RealDisk};
 use crate::log::append_log::SalvagedLog;
 use crate::log::piece::Piece;
 use crate::log::{AppendOnlyLogStorage, GroupId, LogPosition};
 use crate::snapshot::{SnapshotFile, checkpoints};
-use crate::{Error, Result};
+use crate::{Error, Result, aside};
 
+/// The directory of the copies that are not committed. Each open of the storage removes it.
+pub(super) const UNFINISHED: &str = "salvage";
 /// Bytes of rows in one batch, and of entries in one read.
 const BATCH_BYTES: u64 = 1 << 20;
 /// Bytes after which a [`BulkWriter`] flushes, and so learns that the disk is full.
@@ -158,7 +161,7 @@ impl DamagedReplica {
         if is_intact {
             let checkpoints = self.dir.join("checkpoints");
             checkpoints::directories(&checkpoints)?.iter().try_for_each(|it| checkpoints::remove(it))?;
-            staging::discard_data(&self.dir)?;
+            discard_data(&self.dir)?;
         }
         Ok(is_intact)
     }
@@ -246,6 +249,17 @@ impl DamagedReplica {
         let has_unreadable = files.len() < paths.len();
         (files, has_unreadable)
     }
+}
+
+/// Deletes the store of a replica. After a crash it is either whole, or an unfinished copy that the next open or salvage removes.
+fn discard_data(replica: &Path) -> Result<()> {
+    let root = replica.parent().and_then(Path::parent).unwrap_or(replica);
+    let discarded = root.join(UNFINISHED).join(replica.file_name().unwrap_or_default());
+    RealDisk.create_dir_all(&discarded)?;
+    aside::remove(&discarded)?;
+    RealDisk.rename(&replica.join("data"), &discarded)?;
+    sync_dir(replica)?;
+    aside::remove(&discarded)
 }
 
 /// Repeats a batch of a journal. The keys of a damaged one are removed, because their earlier values are outdated.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::Result;
 use crate::aside;
-use crate::composite::damaged_replica::DamagedReplica;
+use crate::composite::damaged_replica::{DamagedReplica, UNFINISHED};
 use crate::composite::{DataBackend, Layers, SHARDS, replica_files, shard};
 use crate::data::hole::Hole;
 use crate::data::{ApplicationDataStorage, DataStoreOptions, FjallData, FjallEngine, SnapshotCapableStorage};
@@ -22,7 +22,6 @@ use crate::error::if_found;
 use crate::log::{AppendOnlyLogStorage, wait_durable};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
 
-const UNFINISHED: &str = "salvage";
 const COMMITTED: &str = "salvaged";
 /// The vote with which the log of the group starts.
 const VOTE: &str = "vote";
@@ -111,17 +110,6 @@ impl Drop for Staged {
         let _ = self.data.close();
         let _ = aside::remove(&self.dir);
     }
-}
-
-/// Deletes the store of a replica. After a crash it is either whole, or an unfinished copy that the next open or salvage removes.
-pub(super) fn discard_data(replica: &Path) -> Result<()> {
-    let root = replica.parent().and_then(Path::parent).unwrap_or(replica);
-    let discarded = root.join(UNFINISHED).join(replica.file_name().unwrap_or_default());
-    RealDisk.create_dir_all(&discarded)?;
-    aside::remove(&discarded)?;
-    RealDisk.rename(&replica.join("data"), &discarded)?;
-    sync_dir(replica)?;
-    aside::remove(&discarded)
 }
 
 fn store_snapshot(data: &dyn ApplicationDataStorage, dir: &Path, meta: SnapshotMeta) -> Result<()> {

@@ -59,8 +59,11 @@ impl Expansions {
     /// Replaces the expanded texts in a message. A short one counts only in quotes, because it may be part of a word.
     pub(super) fn conceal(&self, mut message: String) -> String {
         for Expansion { written, value, .. } in &self.0 {
-            let texts =
-                value.as_array().unwrap_or(std::slice::from_ref(value)).iter().filter_map(Value::as_str);
+            let texts = value
+                .as_array()
+                .unwrap_or_else(|| std::slice::from_ref(value))
+                .iter()
+                .filter_map(Value::as_str);
             for text in texts {
                 message = message.replace(&format!("{text:?}"), &format!("{written:?}"));
                 if text.len() >= SHORTEST_SECRET {

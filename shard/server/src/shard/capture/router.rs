@@ -220,8 +220,11 @@ impl Route {
         let (name, sample) = Published::new(sample, source);
         if name.contains('*') {
             let offer = |inbox: &Arc<CaptureInbox>| {
-                let earlier = sample.value.is_none().then(|| Earlier::of(inbox, &name)).into_iter().flatten();
-                for earlier in [None].into_iter().chain(earlier.map(Some)) {
+                let earlier = sample
+                    .value
+                    .is_none()
+                    .then(|| Earlier::of(&inbox.collection, &inbox.captures.borrow(), &name));
+                for earlier in [None].into_iter().chain(earlier.into_iter().flatten().map(Some)) {
                     inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone(), earlier);
                 }
             };

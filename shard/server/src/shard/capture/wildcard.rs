@@ -5,7 +5,6 @@ use std::sync::Arc;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_transport::{KeyExpr, intersects, keyexpr};
 
-use super::inbox::CaptureInbox;
 use super::sample::{Arrival, HeldSample};
 use crate::Result;
 use crate::cluster::capture::Capture;
@@ -44,16 +43,17 @@ pub(super) struct Earlier {
 }
 
 impl Earlier {
-    pub(super) fn of(inbox: &CaptureInbox, keys: &str) -> impl Iterator<Item = Earlier> {
-        [String::new(), format!("{}/", inbox.collection)].into_iter().filter_map(move |omitted| {
+    pub(super) fn of(collection: &CollectionName, captures: &[Arc<Capture>], keys: &str) -> Vec<Earlier> {
+        let spelled = |omitted: String| {
             let names = KeyExpr::try_from(format!("{omitted}*/*")).ok()?;
             intersects(&names, keyexpr::new(keys).ok()?).then(|| Earlier {
-                collection: inbox.collection.clone(),
-                captures: inbox.captures.borrow().clone(),
+                collection: collection.clone(),
+                captures: captures.to_vec(),
                 pattern: keys.strip_prefix(&omitted).unwrap_or("*/*").to_owned(),
                 omitted,
             })
-        })
+        };
+        [String::new(), format!("{collection}/")].into_iter().filter_map(spelled).collect()
     }
 
     fn name_of(&self, key: &ObjectKey) -> Option<KeyExpr<'static>> {
