@@ -227,7 +227,9 @@ def test_lists_totals_and_watches_take_own_names(node, grid, kind):
         things.put(f"{root}/r2", 1, **once)
         with pytest.raises(odgm.Exists):
             things.put(f"{root}/r2", 2, **once)
-        assert things.count(f"{root}/r2") == 1
+        over_http = http(node, things, is_captured=True)
+        assert [over_http("put", f"{root}/r3", "1", **once).get("fails") for _ in range(2)] == [None, "EXISTS"]
+        assert things.count(f"{root}/r2") == things.count(f"{root}/r3") == 1
 
 
 @pytest.mark.parametrize(("pattern", "retained"), [("**", 100_000), ("account$*", 100_000), ("account$*", 10)])

@@ -113,7 +113,11 @@ pub(super) async fn command(
             topics::check_put(&objects.captured, &key, value)?;
         }
     }
-    let sample = write::send(&site.client, command, &conditions, current_tag(site, objects.clone())).await?;
+    let key = objects.pattern.parse::<ObjectKey>().ok().filter(|key| key.entry.is_none());
+    let is_series = key.is_some_and(|key| objects.captured.retention(&key).is_some());
+    let sample =
+        write::send(&site.client, command, &conditions, is_series, current_tag(site, objects.clone()))
+            .await?;
     if let Some(hidden) = hidden {
         Box::pin(site.client.delete(&objects.collection, &hidden, None, None)).await?;
     }

@@ -15,6 +15,7 @@ pub(super) async fn send(
     client: &GridClient,
     mut request: RawRequest,
     conditions: &Conditions,
+    is_series: bool,
     current: impl Future<Output = Result<Option<Tag>>>,
 ) -> Result<Sample> {
     let op = request.parameters.get("op").map_or("", String::as_str);
@@ -37,6 +38,7 @@ pub(super) async fn send(
         },
     }
     let sent = match &conditions.matching {
+        None if is_series && is_copy(&request) => send_first_sample(client, request).await,
         Some(Tags::Listed(tags)) => send_at_any(client, request, tags).await,
         any => {
             any.iter().try_for_each(|_| add(&mut request.parameters, "if_present", "1"))?;
@@ -47,6 +49,22 @@ pub(super) async fn send(
     sent.map_err(|error| match is_atomic && is_failed_condition(&error.refusal) {
         true => error.with_status(StatusCode::PRECONDITION_FAILED),
         false => error,
+    })
+}
+
+/// Returns whether a shard would take a put for a sync's copy of a stored key, which adds no sample to a series.
+fn is_copy(RawRequest { parameters, .. }: &RawRequest) -> bool {
+    let is = |name: &str, wanted: &str| parameters.get(name).is_some_and(|given| given == wanted);
+    let is_only_condition = parameters.keys().filter(|name| name.starts_with("if_")).count() == 1;
+    is("op", "put") && is("if_absent", "1") && is_only_condition && parameters.contains_key("incarnation")
+}
+
+async fn send_first_sample(client: &GridClient, mut request: RawRequest) -> Result<Sample> {
+    request.parameters.remove("if_absent");
+    request.parameters.insert("if_revision".to_owned(), "0".to_owned());
+    client.send_raw(request).await.map_err(|error| match error.code() {
+        Some(Code::Conflict) => HttpError::new(Code::Exists, "the series has a sample"),
+        _ => error.into(),
     })
 }
 
