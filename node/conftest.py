@@ -27,12 +27,14 @@ pytest.register_assert_rewrite("commands", "drivers", "shared_scenarios", "upgra
 
 # These need a second build of the program, so they run only by name.
 collect_ignore = ["tests/test_arm64.py", "tests/test_upgrade.py"]
+# Other tests would starve its containers, which together can get as little processor time as one thread.
+collect_ignore.append("tests/test_containers.py")
 # A source archive or a shallow clone lacks the earlier packages.
 if subprocess.run(["git", "-C", PACKAGE, "cat-file", "-e", "13a93ad"], capture_output=True, check=False).returncode:
     collect_ignore.append("python/tests/test_released_workers.py")
 # These files start first, so that no worker begins a long file when the others are about to finish.
 LONGEST_FILES = [
-    "power_cuts", "containers", "console", "cpp", "ros", "web", "monitoring", "packages", "workers", "agreement",
+    "power_cuts", "console", "cpp", "ros", "web", "monitoring", "packages", "workers", "agreement",
     "sync_in_the_field", "telemetry", "applications", "interface", "files", "sync", "ros_messages", "fleet", "documents",
 ]
 # The tests spend more time waiting than computing.
