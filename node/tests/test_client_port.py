@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 import zenoh
-from nodes import DEADLINE, Proxy, free_port, prepare_cluster, running, until
+from nodes import DEADLINE, Node, Proxy, free_port, prepare_cluster, running, until
 from stock import SETUPS, await_put, configure, connect, let_first_serve, silent_peer, succeeds
 
 pytestmark = pytest.mark.needs("openssl")
@@ -142,14 +142,56 @@ def test_nodes_dial_the_peers_of_gossip_through_the_relay(tmp_path):
             peers.append(stack.enter_context(connect(node.endpoint, mode="peer", listen=listen, scouting=passive)))
         until(lambda: all(len(peer.info.peers_zid()) == 3 for peer in peers))
         client = stack.enter_context(connect(nodes[1].endpoint))
-        released = threading.Event()
-        stack.callback(released.set)
-        peers[0].declare_subscriber("video", zenoh.handlers.Callback(lambda _: released.wait(), indirect=False))
-        blocking = zenoh.CongestionControl.BLOCK
+        await_backlog(nodes[1], peers[0], client)
+
+
+def await_backlog(node, reader, writer):
+    """Only the relay keeps one."""
+    released = threading.Event()
+    reader.declare_subscriber("video", zenoh.handlers.Callback(lambda _: released.wait(), indirect=False))
+    try:
         until(
-            lambda: client.put("video", bytes(MIB), congestion_control=blocking)
-            or metric(nodes[1], "odgm_client_backlog_bytes") > 4 * MIB
+            lambda: writer.put("video", bytes(MIB), congestion_control=zenoh.CongestionControl.BLOCK)
+            or metric(node, "odgm_client_backlog_bytes") > 4 * MIB
         )
+    finally:
+        released.set()
+
+
+@pytest.mark.parametrize("setup", SETUPS, ids="-".join)
+def test_scouting_and_socket_options_lead_to_the_relay(tmp_path, setup):
+    node = Node(tmp_path)
+    transport = configure([node], tmp_path, *setup)
+    group = {"enabled": True, "address": f"224.0.0.224:{free_port()}", "interface": "127.0.0.1", "ttl": 0}
+    node.config["zenoh"] |= {"relay_tcp": True, "listen": [f"{node.endpoint}#iface=lo;so_sndbuf=65000"]}
+    node.config["zenoh"].setdefault("config", {})["scouting"] = {"multicast": group}
+    scouting = {"multicast": group, "timeout": int(1000 * DEADLINE)}
+    with running([node]), connect(node.endpoint, transport=transport) as writer:
+        with connect(scouting=scouting, transport=transport) as client:
+            await_put(client)
+            assert succeeds(client, "odgm/default/*/key", timeout=DEADLINE)
+            if not transport:
+                await_backlog(node, client, writer)
+        until(lambda: metric(node, "odgm_client_backlog_bytes") == 0)
+        if setup == ("peer", "tcp"):
+            passive = {"multicast": group | {"autoconnect": []}, "delay": 0}
+            with connect(mode="peer", listen={"endpoints": [f"tcp/127.0.0.1:{free_port()}"]}, scouting=passive) as peer:
+                await_backlog(node, peer, writer)
+        assert node.stop() == 0
+
+
+@pytest.mark.parametrize("protocol", ["tls", "quic"])
+def test_an_encrypted_mesh_without_logins_is_completed_through_the_relay(tmp_path, protocol):
+    nodes = prepare_cluster(tmp_path, COLLECTION)
+    transport = {"link": configure(nodes, tmp_path, "peer", protocol)["link"]}
+    for node in nodes:
+        del node.config["access"], node.config["cluster"]["secret_file"]
+        node.config["zenoh"]["connect"] = [nodes[1].endpoint]
+    with running(nodes), connect(nodes[2].endpoint, transport=transport) as client:
+        let_first_serve(client)
+        with connect(nodes[0].endpoint, mode="peer", transport=transport) as peer:
+            until(lambda: len(peer.info.peers_zid()) == 3)
+            await_backlog(nodes[2], peer, client)
 
 
 @pytest.mark.parametrize("is_node", [True, False])

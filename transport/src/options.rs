@@ -143,6 +143,13 @@ impl SessionOptions {
         ZenohSettings::new(&self.config)
     }
 
+    /// Returns a raw zenoh key that may have a separate value for each mode.
+    pub(crate) fn own_setting(&self, key: &str) -> Option<Value> {
+        let value = self.settings().get(key)?.clone();
+        let is_by_mode = ["router", "peer", "client"].iter().any(|mode| value.get(mode).is_some());
+        if is_by_mode { value.get(self.mode.name()).cloned() } else { Some(value) }
+    }
+
     /// Makes a peer open at once. By default, zenoh waits up to `scouting/delay`, half a second, for the endpoints
     /// in `connect`. An explicit setting is kept.
     #[must_use]

@@ -31,6 +31,7 @@ pub(crate) mod protection;
 mod refusal;
 mod route;
 mod settings;
+mod socket;
 mod splice;
 mod stream;
 mod tls;

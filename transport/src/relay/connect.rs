@@ -27,8 +27,7 @@ pub(super) type Connected = (Stream, Option<SystemTime>);
 /// The caller sets the deadline.
 pub(super) async fn connect(options: &SessionOptions, route: &Route) -> io::Result<Connected> {
     if route.protocol == Protocol::Tcp {
-        let buffers = settings::socket_buffers(options, "tcp");
-        return Ok((Box::new(stream::connect_tcp(route, buffers).await?), None));
+        return Ok((Box::new(stream::connect_tcp(route, settings::socket(options, route)).await?), None));
     }
     // Read the files for each connection, as zenoh does, because they may have been renewed.
     let owned = options.clone();
@@ -63,7 +62,7 @@ async fn connect_tls(
     config: rustls::ClientConfig,
 ) -> io::Result<Connected> {
     let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
-    let connecting = stream::connect_tcp(route, settings::socket_buffers(options, "tls"));
+    let connecting = stream::connect_tcp(route, settings::socket(options, route));
     let limit = if options.identities.is_empty() { Duration::MAX } else { NODE_CONNECT_TIMEOUT };
     let socket = tokio::time::timeout(limit, connecting).await??;
     let secured = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;

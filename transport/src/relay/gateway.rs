@@ -4,6 +4,7 @@ mod listener;
 mod outbound;
 mod shared;
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use self::shared::{Configs, Shared};
 use super::backend::Backend;
 use super::failures::{FailureCounts, Failures};
 use super::pending::Pending;
-use super::protection::{Protection, ProtectionStats, gossip};
+use super::protection::{Protection, ProtectionStats};
 use super::route::{Protocol, Route};
 use super::{runtime, settings, wait_for};
 use crate::options::{Mode, SessionOptions};
@@ -66,7 +67,7 @@ impl Gateway {
 
     /// Like [`Gateway::open`], for the client port of a node. What slow clients have yet to read takes up to
     /// `backlog_bytes`, so that no other client waits for them. A connection is renewed before its key ids run out.
-    /// With `relays_tcp`, this also covers plain TCP without access control.
+    /// With `relays_tcp`, this covers every port that the relay can serve, also without access control.
     ///
     /// Open its sessions with [`open_behind`](crate::zenoh::ZenohSession::open_behind).
     ///
@@ -225,15 +226,18 @@ impl Shared {
         let options = self.options.read().unpoisoned().clone();
         let listener =
             |protocol| Listener { shared: self.clone(), protocol, name: None, stop: self.closing.clone() };
-        let (mut locators, mut plain) = (Vec::new(), Vec::new());
+        let (mut locators, mut ports) = (Vec::new(), Vec::new());
         for route in routes {
             let bound = listener(route.protocol).bind(&route).await?;
-            let route = Route { port: bound.port(), ..route };
+            // A certificate is valid for the name, which only a plain port can do without.
+            let is_named = route.protocol.is_encrypted() && !bound.ip().is_unspecified();
+            let host = if is_named { route.host.clone() } else { bound.ip().to_string() };
+            ports.push(Route { host, port: bound.port(), ..route.clone() });
+            let route = Route { port: bound.port(), options: None, ..route };
             locators.push(route.to_string());
-            plain.extend((route.protocol == Protocol::Tcp).then_some(bound));
             // Nodes of earlier versions dial the cluster port by QUIC.
             if options.is_between_nodes() && route.protocol == Protocol::Tls {
-                match listener(Protocol::Quic).bind_at(bound) {
+                match listener(Protocol::Quic).bind_at(&route, bound) {
                     Ok(_) => locators.push(Route { protocol: Protocol::Quic, ..route }.to_string()),
                     Err(error) => {
                         tracing::warn!(%bound, %error, "failed to listen for nodes of earlier versions on UDP")
@@ -241,13 +245,17 @@ impl Shared {
                 }
             }
         }
+        let Some(protection) = &self.protection else { return Ok(locators) };
+        let ports = protection.ports.get_or_init(|| ports);
         // Peers need only one router. With access control, they connect only where they are told to.
-        if let Some(protection) = &self.protection
-            && options.mode == Mode::Peer
+        if options.mode == Mode::Peer
             && options.identities.is_empty()
             && options.settings().flag("scouting/gossip/enabled") != Some(false)
         {
-            protection.announced.get_or_init(|| plain.into_iter().flat_map(gossip::locators).collect());
+            // Without a connect list, nodes learn each other's encrypted ports from the cluster.
+            let needed = ports.iter().filter(|it| !it.protocol.is_encrypted() || !options.connect.is_empty());
+            let anyone = Ipv4Addr::UNSPECIFIED.into();
+            protection.announced.get_or_init(|| needed.flat_map(|port| port.locators(anyone)).collect());
         }
         Ok(locators)
     }

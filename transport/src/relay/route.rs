@@ -1,8 +1,13 @@
 //! Decides which endpoints of a session go through the relay. zenoh keeps the endpoints for which it must see
 //! the real link.
 
-use serde_json::Value;
+use std::net::IpAddr;
 
+use serde_json::Value;
+use zenoh_protocol::core::Locator;
+use zenoh_util::net::{get_ipv4_ipaddrs, get_ipv6_ipaddrs};
+
+use super::socket::SocketOptions;
 use crate::options::{Mode, SessionOptions};
 
 /// The endpoint option that matches the relay's own behavior.
@@ -32,6 +37,8 @@ pub(crate) struct Route {
     /// A host name or an IP address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
+    /// Valid [`SocketOptions`].
+    pub(super) options: Option<String>,
 }
 
 impl Route {
@@ -47,18 +54,51 @@ impl Route {
             _ => return None,
         };
         let (host, port) = address.rsplit_once(':').filter(|_| !address.contains(['?', '#']))?;
-        Some(Route { protocol, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
+        Some(Route {
+            protocol,
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+            options: None,
+        })
+    }
+
+    /// Like [`Route::parse`], but accepts the options of a TCP socket.
+    pub(crate) fn with_options(endpoint: &str) -> Option<Route> {
+        let Some((locator, options)) = endpoint.split_once('#') else { return Route::parse(endpoint) };
+        let route =
+            Route::parse(locator).filter(|it| matches!(it.protocol, Protocol::Tcp | Protocol::Tls))?;
+        SocketOptions::parse(options).map(|_| Route { options: Some(options.to_owned()), ..route })
+    }
+
+    pub(super) fn socket(&self) -> SocketOptions {
+        self.options.as_deref().and_then(SocketOptions::parse).unwrap_or_default()
+    }
+
+    /// Returns what zenoh would announce to `receiver` for a listener of its own.
+    pub(crate) fn locators(&self, receiver: IpAddr) -> Vec<Locator> {
+        let (interface, is_remote) = (self.socket().interface, !receiver.is_loopback());
+        let hosts = match self.host.parse().ok().filter(IpAddr::is_unspecified) {
+            Some(any) => {
+                let list = if any.is_ipv4() { get_ipv4_ipaddrs } else { get_ipv6_ipaddrs };
+                list(interface.as_deref(), is_remote).iter().map(IpAddr::to_string).collect()
+            }
+            None => vec![self.host.clone()],
+        };
+        let at = |host| single_stream(&Route { host, options: None, ..*self }.to_string()).parse().ok();
+        hosts.into_iter().filter_map(at).collect()
     }
 
     /// Returns the route of a listen endpoint, if the relay serves it. Unless `relays_tcp` is set, it serves plain
     /// TCP only for access control and for a router.
     pub(crate) fn listened(options: &SessionOptions, endpoint: &str, relays_tcp: bool) -> Option<Route> {
-        Route::parse(endpoint).filter(|route| match route.protocol {
+        let is_wanted = relays_tcp || options.mode == Mode::Router;
+        let route = if is_wanted { Route::with_options(endpoint) } else { Route::parse(endpoint) };
+        route.filter(|route| match route.protocol {
             Protocol::Udp => false,
-            Protocol::Tcp if options.identities.is_empty() => {
-                options.can_relay_tcp() && (relays_tcp || options.mode == Mode::Router)
+            Protocol::Tcp if options.identities.is_empty() => is_wanted && options.can_announce_ports(),
+            Protocol::Tcp | Protocol::Tls | Protocol::Quic => {
+                is_relayed(options) || relays_tcp && options.can_announce_ports()
             }
-            Protocol::Tcp | Protocol::Tls | Protocol::Quic => is_relayed(options),
         })
     }
 
@@ -70,7 +110,7 @@ impl Route {
 
 impl std::fmt::Display for Route {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Route { protocol, host, port } = self;
+        let Route { protocol, host, port, options } = self;
         let protocol = match protocol {
             Protocol::Tcp => "tcp",
             Protocol::Tls => "tls",
@@ -80,7 +120,8 @@ impl std::fmt::Display for Route {
         match host.contains(':') {
             true => write!(f, "{protocol}/[{host}]:{port}"),
             false => write!(f, "{protocol}/{host}:{port}"),
-        }
+        }?;
+        options.iter().try_for_each(|options| write!(f, "#{options}"))
     }
 }
 
@@ -104,29 +145,35 @@ impl SessionOptions {
     }
 
     /// Returns whether zenoh treats all links alike, and announces its listeners only where the relay can correct them.
-    fn can_relay_tcp(&self) -> bool {
+    fn can_announce_ports(&self) -> bool {
         let settings = self.settings();
         let has_other_gossip = match self.mode {
-            Mode::Router => settings.get("scouting/gossip/autoconnect").is_some(),
+            Mode::Router => self
+                .own_setting("scouting/gossip/autoconnect")
+                .is_some_and(|modes| modes != Value::Array(Vec::new())),
             _ => settings.flag("scouting/gossip/multihop") == Some(true) || settings.get("gateway").is_some(),
         };
-        settings.flag("scouting/multicast/enabled") != Some(true)
-            && !has_other_gossip
-            && self.treats_links_alike()
+        !has_other_gossip && self.treats_links_alike()
     }
 
     /// Returns whether a peer that relays TCP has no connection on which gossip would bypass the relay.
     pub(crate) fn can_relay_gossip(&self) -> bool {
-        let has_tunnel = |to: &String| Route::parse(to).is_some_and(|route| route.protocol != Protocol::Udp);
         self.mode == Mode::Peer
             && self.identities.is_empty()
             && self.settings().flag("scouting/gossip/enabled") != Some(false)
-            && self.can_relay_tcp()
+            && self.can_announce_ports()
             && self.unrelayed_listeners(true).is_empty()
-            && self.others().all(has_tunnel)
+            && self.others().all(|to| self.can_tunnel(to))
     }
 
-    pub(crate) fn treats_links_alike(&self) -> bool {
+    /// Returns whether a session behind a [protecting](crate::relay::Gateway::protecting) gateway dials an endpoint
+    /// through the relay.
+    pub fn can_tunnel(&self, endpoint: &str) -> bool {
+        Route::with_options(endpoint).is_some_and(|it| it.protocol != Protocol::Udp)
+            && self.treats_links_alike()
+    }
+
+    fn treats_links_alike(&self) -> bool {
         !self.settings().tree().values().any(selects_links)
     }
 }
@@ -192,7 +239,11 @@ mod tests {
             (alone.clone(), "tls/a:1#iface=lo", false),
             (alone.clone(), "tcp/a:1", false),
             (router.clone(), "tcp/a:1", true),
-            (with(&router, "scouting/multicast/enabled", json!(true)), "tcp/a:1", false),
+            (with(&router, "scouting/multicast/enabled", json!(true)), "tcp/a:1", true),
+            (with(&router, "scouting/gossip/autoconnect", json!({"router": []})), "tcp/a:1", true),
+            (with(&router, "scouting/gossip/autoconnect", json!(["router"])), "tcp/a:1", false),
+            (router.clone(), "tcp/a:1#iface=lo", true),
+            (router.clone(), "tls/a:1#iface=lo;enable_mtls=true", false),
             (with(&alone, "access_control", rules()), "tls/a:1", false),
             (SessionOptions { is_dialed: true, ..alone.clone() }, "tls/a:1", true),
             (mesh.clone(), "tls/a:1", false),

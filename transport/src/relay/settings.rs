@@ -7,7 +7,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use serde_json::Value;
 
-use super::stream::SocketBuffers;
+use super::route::{Protocol, Route};
+use super::socket::SocketOptions;
 use crate::options::SessionOptions;
 use crate::{Error, Result};
 
@@ -125,12 +126,18 @@ pub(super) fn flag(options: &SessionOptions, key: &str) -> Option<bool> {
     options.settings().flag(&format!("transport/link/tls/{key}"))
 }
 
-/// Reads `so_sndbuf` and `so_rcvbuf` for `tcp` or `tls`.
-pub(super) fn socket_buffers(options: &SessionOptions, protocol: &str) -> SocketBuffers {
+/// Returns the options of a route, with `so_sndbuf` and `so_rcvbuf` of its protocol as defaults.
+pub(super) fn socket(options: &SessionOptions, route: &Route) -> SocketOptions {
+    let protocol = if route.protocol == Protocol::Tls { "tls" } else { "tcp" };
     let settings = options.settings();
     let bytes =
         |key: &str| settings.get(&format!("transport/link/{protocol}/{key}"))?.as_u64()?.try_into().ok();
-    SocketBuffers { send_bytes: bytes("so_sndbuf"), receive_bytes: bytes("so_rcvbuf") }
+    let own = route.socket();
+    SocketOptions {
+        send_bytes: own.send_bytes.or_else(|| bytes("so_sndbuf")),
+        receive_bytes: own.receive_bytes.or_else(|| bytes("so_rcvbuf")),
+        ..own
+    }
 }
 
 fn kind(key: &str) -> &'static str {

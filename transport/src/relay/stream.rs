@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::route::Route;
+use super::socket::SocketOptions;
 
 /// zenoh's ALPN protocols for a single QUIC stream: the one since version 1.9, and the earlier one.
 pub(super) const QUIC_PROTOCOLS: [&[u8]; 2] = [b"zenoh", b"hq-29"];
@@ -21,24 +22,6 @@ pub(super) type Stream = Box<dyn ByteStream>;
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
-
-/// Socket buffer sizes; `None` keeps the kernel's default.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct SocketBuffers {
-    pub(super) send_bytes: Option<u32>,
-    pub(super) receive_bytes: Option<u32>,
-}
-
-impl SocketBuffers {
-    fn socket(self, address: SocketAddr) -> io::Result<TcpSocket> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        self.send_bytes.map_or(Ok(()), |bytes| socket.set_send_buffer_size(bytes))?;
-        self.receive_bytes.map_or(Ok(()), |bytes| socket.set_recv_buffer_size(bytes))?;
-        // Accepted connections inherit this option.
-        socket.set_nodelay(true)?;
-        Ok(socket)
-    }
-}
 
 /// Tries each address of a route in turn. Returns the first success or the last failure.
 pub(super) async fn at_any_address<T, F: Future<Output = io::Result<T>>>(
@@ -59,15 +42,21 @@ async fn resolve(route: &Route) -> io::Result<Vec<SocketAddr>> {
     Ok(tokio::net::lookup_host((route.host.as_str(), route.port)).await?.collect())
 }
 
-pub(super) fn listen_tcp(address: SocketAddr, buffers: SocketBuffers) -> io::Result<TcpListener> {
-    let socket = buffers.socket(address)?;
+pub(super) fn listen_tcp(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
+    let socket = options.create(address)?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-pub(super) async fn connect_tcp(route: &Route, buffers: SocketBuffers) -> io::Result<TcpStream> {
-    at_any_address(route, |address| async move { buffers.socket(address)?.connect(address).await }).await
+pub(super) async fn connect_tcp(route: &Route, options: SocketOptions) -> io::Result<TcpStream> {
+    let options = &options;
+    at_any_address(route, |address| async move {
+        let socket = options.create(address)?;
+        options.source.map_or(Ok(()), |source| socket.bind(source))?;
+        socket.connect(address).await
+    })
+    .await
 }
 
 /// Returns a transport configuration with one stream, which the client opens.

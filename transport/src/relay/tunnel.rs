@@ -17,7 +17,7 @@ use super::handshake::{self, Frame, Outcome};
 use super::origins::{Origin, Origins};
 use super::protection::{self, Format, Party, Protection};
 use super::refusal::{self, TlsFailure};
-use super::route::{Protocol, Route, single_stream};
+use super::route::{Route, single_stream};
 use super::{certificate, runtime, settings, splice, tls, wait_for};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
@@ -102,7 +102,7 @@ impl Tunnels {
 
     /// Returns the endpoint that zenoh must dial to reach `remote`.
     pub(crate) fn endpoint(&self, remote: &str) -> Result<String> {
-        match Route::parse(remote).filter(|route| self.needs_tunnel(route, false)) {
+        match Route::with_options(remote).filter(|route| self.needs_tunnel(route, false)) {
             Some(route) => self.open(route),
             None => Ok(single_stream(remote)),
         }
@@ -126,9 +126,8 @@ impl Tunnels {
     fn needs_tunnel(&self, route: &Route, is_node: bool) -> bool {
         let options = self.options();
         let is_protected = self.protection().is_some()
-            && (!is_node || options.mode == Mode::Router)
-            && route.protocol != Protocol::Udp
-            && options.treats_links_alike();
+            && (!is_node || options.mode == Mode::Router || route.protocol.is_encrypted())
+            && options.can_tunnel(&route.to_string());
         is_protected || Route::dialed(options, &route.to_string()).is_some()
     }
 

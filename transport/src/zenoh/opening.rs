@@ -9,6 +9,7 @@ use super::announcer;
 use super::error::session_error;
 use super::workarounds::dialing::{Discovery, is_dialed_by_zenoh};
 use super::workarounds::links::{TransportGuard, number};
+use super::workarounds::scouting::answer_scouts;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::redact::{strip_source_locations, without_private_keys};
@@ -28,7 +29,7 @@ pub(super) struct Started {
     pub(super) tunnels: Tunnels,
     /// The socket through which a gateway reaches the runtime, if any endpoint goes through the relay.
     pub(super) socket: Option<Arc<LocalSocket>>,
-    pub(super) discovery: Option<Discovery>,
+    pub(super) discovery: Discovery,
 }
 
 /// Like `zenoh::open`, with `links` as an event handler. A client tries its endpoints in order until its
@@ -57,8 +58,15 @@ pub(super) async fn start(
     let listed: serde_json::Value =
         listed.map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
     config.insert_json5("connect/endpoints", &listed.to_string()).map_err(session_error)?;
-    let discovering = protection.clone().filter(|protection| protection.hears_all_gossip);
-    if discovering.is_some() {
+    let scouts = options.settings().flag("scouting/multicast/enabled") == Some(true);
+    let scouting = protection.clone().filter(|protection| scouts && protection.ports.get().is_some());
+    let mut discovery = Discovery::new(options);
+    if scouting.is_some() {
+        discovery.scout(config.clone()).map_err(session_error)?;
+        config.insert_json5("scouting/multicast/enabled", "false").map_err(session_error)?;
+    }
+    let gossiping = protection.clone().filter(|protection| protection.hears_all_gossip);
+    if gossiping.is_some() {
         config.insert_json5("scouting/gossip/autoconnect", "[]").map_err(session_error)?;
     }
 
@@ -72,9 +80,16 @@ pub(super) async fn start(
     shared.new_handler(links);
     // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;
-    let discovery = discovering.map(|protection| Discovery::start(&session, options, protection));
-    let discovery = discovery.transpose().map_err(session_error)?;
-    if let Err(error) = run(&mut runtime, options, &tunnels).await {
+    let starting = async {
+        if let Some(protection) = gossiping {
+            discovery.hear_gossip(&session, protection).map_err(session_error)?;
+        }
+        if let Some(protection) = scouting {
+            answer_scouts(&runtime, options, protection).await.map_err(session_error)?;
+        }
+        run(&mut runtime, options, &tunnels).await
+    };
+    if let Err(error) = starting.await {
         tunnels.stop_dialing();
         // Releases the ports that were bound before the failure.
         let _ = session.close().await;

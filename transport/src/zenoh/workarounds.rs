@@ -12,6 +12,7 @@ pub(super) mod links;
 mod newcomer;
 pub(super) mod presence;
 pub(super) mod runtime;
+pub(super) mod scouting;
 mod succession;
 pub(super) mod time_range;
 pub(super) mod turns;
@@ -19,7 +20,7 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 18] = [
+    const VERIFIED: [(&str, &str); 19] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
@@ -29,6 +30,7 @@ mod tests {
         ("newcomer", "1.10.2"),
         ("presence", "1.10.2"),
         ("runtime", "1.10.2"),
+        ("scouting", "1.10.2"),
         ("succession", "1.10.2"),
         ("time_range", "1.10.2"),
         ("turns", "1.10.2"),

@@ -146,6 +146,7 @@ impl Access {
         options.connect.clear();
         options.is_dialed |= !config.zenoh.connect.is_empty();
         options.set("scouting/gossip/autoconnect", autoconnect_disabled());
+        options.set("scouting/multicast/autoconnect", autoconnect_disabled());
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
         options.set(
             "access_control",
@@ -164,6 +165,7 @@ impl Access {
         let listen = std::mem::take(&mut options.listen);
         options.connect.retain(|to| !endpoint::is_own(&listen, to));
         options.set("scouting/gossip/autoconnect", autoconnect_disabled());
+        options.set("scouting/multicast/enabled", json!(false));
         options.set("transport/auth/usrpwd", json!({"user": own.user(), "password": own.password()}));
         Some(options)
     }

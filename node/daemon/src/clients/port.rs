@@ -100,7 +100,12 @@ impl ClientPort {
         if !unrelayed.is_empty() && config.has_neighbors() && config.client_port.relay_tcp != Some(false) {
             let cause =
                 if relay::is_available() { "their zenoh settings" } else { "no local socket can be created" };
-            tracing::warn!(cause, "client ports bypass the relay, so a slow client can delay the others");
+            let ports: Vec<_> = unrelayed.iter().filter_map(|endpoint| endpoint.split('#').next()).collect();
+            tracing::warn!(
+                ?ports,
+                cause,
+                "client ports bypass the relay, so a slow client can delay the others"
+            );
         }
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
@@ -268,7 +273,8 @@ impl ClientPort {
             ports.for_each(|port| port.log());
         }
         let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
-        let zenoh_has_certificate = options.unrelayed_endpoints().0.iter().any(is_encrypted);
+        let zenoh_has_certificate =
+            options.unrelayed_listeners(self.opener.config.relays_tcp()).iter().any(is_encrypted);
         if next.access == installed.access
             && next.tls.has_authorities_of(&installed.tls)
             && !zenoh_has_certificate

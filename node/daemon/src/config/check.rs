@@ -274,11 +274,15 @@ impl Configuration {
     /// Returns a warning for the first TLS endpoint that bypasses the relay.
     fn tls_link(&self) -> Option<String> {
         let session = self.relayed_session();
-        let (listen, connect) = session.unrelayed_endpoints();
+        let listen = session.unrelayed_listeners(self.relays_tcp());
+        // With access control, a second session without a gateway dials.
+        let has_tunnels = self.access.is_none() && listen.len() < session.listen.len();
+        let mut connect = session.unrelayed_endpoints().1;
+        connect.retain(|endpoint| !(has_tunnels && session.can_tunnel(endpoint)));
         let endpoint = listen.into_iter().chain(connect).find(|endpoint| endpoint.starts_with("tls/"))?;
         Some(format!(
-            "{}: zenoh's own TLS link serves this endpoint, and can crash the node under load (zenoh issue 2557). The node \
-             terminates TLS itself for endpoints without options, with access control or with gossip turned off",
+            "{}: zenoh's own TLS link serves this endpoint, and can crash the node under load (zenoh issue 2557). See \
+             \"The relay\" in the network guide for the settings that cause this",
             endpoint.split('#').next().unwrap_or_default()
         ))
     }

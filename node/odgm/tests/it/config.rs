@@ -206,7 +206,9 @@ fn ineffective_zenoh_keys_are_rejected_by_name() {
     assert_eq!(alone.warnings, Vec::<String>::new());
     let warnings = |zenoh: &str| load(&format!("zenoh: {{{zenoh}}}"), &[], &[]).unwrap().warnings.join(" ");
     assert_eq!(warnings("listen: [tls/127.0.0.1:7447]"), "");
-    assert!(warnings("listen: [tls/127.0.0.1:7447], connect: [tls/a:7447]").contains("zenoh's own TLS link"));
+    let mesh = "listen: [tls/127.0.0.1:7447], connect: [tls/a:7447]";
+    assert!(!warnings(mesh).contains("zenoh's own TLS link"));
+    assert!(warnings(&format!("{mesh}, relay_tcp: false")).contains("zenoh's own TLS link"));
 }
 
 #[test]

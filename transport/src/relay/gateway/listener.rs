@@ -49,11 +49,12 @@ pub(super) struct Listener {
 impl Listener {
     /// Listens on the first usable address of a route. Call it on the relay's runtime.
     pub(super) async fn bind(&self, route: &Route) -> Result<SocketAddr> {
-        let bound = stream::at_any_address(route, |at| std::future::ready(self.clone().bind_at(at))).await;
+        let bound =
+            stream::at_any_address(route, |at| std::future::ready(self.clone().bind_at(route, at))).await;
         bound.map_err(|error| Error::Session(format!("failed to listen on {route}: {error}")))
     }
 
-    pub(super) fn bind_at(self, at: SocketAddr) -> io::Result<SocketAddr> {
+    pub(super) fn bind_at(self, route: &Route, at: SocketAddr) -> io::Result<SocketAddr> {
         let tasks = self.shared.listeners.clone();
         let stop = self.stop.clone();
         let bound;
@@ -69,9 +70,8 @@ impl Listener {
                 tasks.spawn(stop.run_until_cancelled_owned(self.accept_udp(listener)));
             }
             Protocol::Tcp | Protocol::Tls => {
-                let link = if self.protocol == Protocol::Tls { "tls" } else { "tcp" };
-                let buffers = settings::socket_buffers(&self.shared.options.read().unpoisoned(), link);
-                let listener = stream::listen_tcp(at, buffers)?;
+                let options = settings::socket(&self.shared.options.read().unpoisoned(), route);
+                let listener = stream::listen_tcp(at, &options)?;
                 bound = listener.local_addr()?;
                 tasks.spawn(stop.run_until_cancelled_owned(self.accept_tcp(listener)));
             }
@@ -237,7 +237,7 @@ impl Listener {
         let (Outcome::Opened { ack, user }, Some((id, mode))) = (outcome, opener) else {
             return Ok((local, None));
         };
-        let address = Route { protocol: self.protocol, host, port: address.port() };
+        let address = Route { protocol: self.protocol, host, port: address.port(), options: None };
         Ok((local, Some(Party { id, mode, address, user: user.or(certificate), format: Format::of(&ack) })))
     }
 }

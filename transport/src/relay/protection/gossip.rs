@@ -4,7 +4,6 @@
 //! socket, and no setting overrides them. The codec of link states (net/codec/linkstate.rs) is private.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,18 +28,6 @@ const HAS_LOCATORS: u64 = 1 << 2;
 const HAS_WEIGHTS: u64 = 1 << 3;
 /// The number by which a session refers to itself.
 const OWN_INDEX: u64 = 0;
-
-/// Returns what zenoh would announce for its own TCP listener at this address.
-pub(in crate::relay) fn locators(bound: SocketAddr) -> impl Iterator<Item = Locator> {
-    let hosts = match bound.ip() {
-        host if !host.is_unspecified() => vec![host],
-        IpAddr::V4(_) => zenoh_util::net::get_ipv4_ipaddrs(None, true),
-        IpAddr::V6(_) => zenoh_util::net::get_ipv6_ipaddrs(None, true),
-    };
-    hosts
-        .into_iter()
-        .filter_map(move |host| format!("tcp/{}", SocketAddr::new(host, bound.port())).parse().ok())
-}
 
 /// Replaces the local socket among zenoh's own locators.
 pub(crate) fn replaced(mut own: Vec<Locator>, relayed: &[Locator]) -> Vec<Locator> {

@@ -13,6 +13,7 @@ use super::gossip::Neighbor;
 use super::tokens::{GRACE_TIME, HOLD_TIME, SETTLING_TIME};
 use crate::observer;
 use crate::options::{Mode, SessionOptions};
+use crate::relay::route::Route;
 use crate::unpoisoned::Unpoisoned;
 
 /// The messages of gossip that may wait for the dialer.
@@ -38,6 +39,8 @@ pub(crate) struct Protection {
     pub(super) renewals: AtomicU64,
     /// Whether the relay serves plain TCP even where nothing else requires it.
     pub(crate) relays_tcp: bool,
+    /// The ports of `listen` that the relay has bound.
+    pub(crate) ports: OnceLock<Vec<Route>>,
     /// The endpoints that gossip announces in place of the local socket.
     pub(crate) announced: OnceLock<Vec<Locator>>,
     /// Whether all gossip passes a relay, so that the session can dial the [discovered](Protection::discovered) peers
@@ -59,6 +62,7 @@ impl Protection {
             slow_clients: AtomicU64::new(0),
             renewals: AtomicU64::new(0),
             relays_tcp,
+            ports: OnceLock::new(),
             announced: OnceLock::new(),
             hears_all_gossip: relays_tcp && options.can_relay_gossip(),
             discovered: broadcast::Sender::new(GOSSIP_MESSAGES),

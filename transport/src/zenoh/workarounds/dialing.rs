@@ -81,7 +81,7 @@ impl Dialer {
         links: Arc<TransportGuard>,
         tunnels: Arc<Tunnels>,
         opened: UnboundedReceiver<u128>,
-        discovery: Option<Discovery>,
+        discovery: Discovery,
     ) -> Arc<Self> {
         let dialer = Arc::new(Dialer {
             closed: runtime.get_cancellation_token().child_token(),
@@ -92,9 +92,7 @@ impl Dialer {
             discovered: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
         });
-        if let Some(discovery) = discovery {
-            dialer.spawn(dialer.clone().discover(discovery)).detach();
-        }
+        dialer.spawn(dialer.clone().discover(discovery)).detach();
         if dialer.runtime.whatami() != WhatAmI::Client {
             dialer.spawn(Dialer::follow_gossip(Arc::downgrade(&dialer), opened)).detach();
         }
@@ -171,10 +169,10 @@ impl Dialer {
         }
     }
 
-    /// Dials the peers that gossip names, in place of zenoh.
+    /// Dials the peers that gossip and scouting name, in place of zenoh.
     async fn discover(self: Arc<Self>, mut discovery: Discovery) {
-        loop {
-            for neighbor in discovery.next().await {
+        while let Some(neighbors) = discovery.next(self.own()).await {
+            for neighbor in neighbors {
                 if !self.is_own(neighbor.id) && self.links.links_with(neighbor.id).is_empty() {
                     self.follow(neighbor.id, self.clone().find(neighbor.id, neighbor.endpoints));
                 }

@@ -1,56 +1,84 @@
-//! Selects the peers and routers to dial from those that gossip names, by zenoh's settings. zenoh itself would dial them
-//! without the relay, and then wait for any that stops reading.
+//! Selects the peers and routers to dial from those that gossip and scouting name, by zenoh's settings. zenoh itself
+//! would dial them without the relay, and then wait for any that stops reading.
 
 use std::sync::Arc;
 
 use serde_json::Value;
-use tokio::sync::broadcast::Receiver;
+use tokio::sync::{broadcast, mpsc};
 use zenoh::Wait;
+use zenoh::config::WhatAmI;
+use zenoh::scouting::Scout;
 
 use crate::features::PROTOCOLS;
-use crate::options::SessionOptions;
+use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
 use crate::relay::protection::gossip::{ECHO_KEY, Neighbor};
-use crate::settings::ZenohSettings;
 
 /// The most endpoints of one session that are tried.
 const MAX_ENDPOINTS: usize = 32;
+/// The answers to scouts that may wait for the dialer. Scouts are repeated.
+const ANSWERS: usize = 1_024;
 
 pub(crate) struct Discovery {
-    named: Receiver<Vec<Neighbor>>,
-    settings: ZenohSettings,
-    own: u128,
+    options: SessionOptions,
+    gossip: Option<broadcast::Receiver<Vec<Neighbor>>>,
+    scout: Option<(Scout<()>, mpsc::Receiver<Neighbor>)>,
 }
 
 impl Discovery {
+    /// Returns a discovery without sources.
+    pub(crate) fn new(options: &SessionOptions) -> Self {
+        Discovery { options: options.clone(), gossip: None, scout: None }
+    }
+
     /// Call this before the runtime starts.
-    pub(crate) fn start(
+    pub(crate) fn hear_gossip(
+        &mut self,
         session: &zenoh::Session,
-        options: &SessionOptions,
         protection: Arc<Protection>,
-    ) -> zenoh::Result<Self> {
-        let named = protection.discovered.subscribe();
+    ) -> zenoh::Result<()> {
+        self.gossip = Some(protection.discovered.subscribe());
         let echoes = session.declare_subscriber(ECHO_KEY).callback(move |echo| {
             protection.discover(serde_json::from_slice(&echo.payload().to_bytes()).unwrap_or_default());
         });
-        echoes.background().wait()?;
-        Ok(Discovery {
-            named,
-            settings: options.settings(),
-            own: u128::from_le_bytes(session.zid().to_le_bytes()),
-        })
+        echoes.background().wait()
     }
 
-    /// Waits for the next message of gossip.
-    pub(super) async fn next(&mut self) -> Vec<Neighbor> {
-        let named = self.named.recv().await.inspect_err(|error| tracing::warn!(%error, "missed gossip"));
-        named.into_iter().flatten().filter_map(|it| select(it, self.own, &self.settings)).collect()
+    /// Sends multicast scouts, unless the session dials nothing that answers. By default, a router does not.
+    pub(crate) fn scout(&mut self, config: zenoh::Config) -> zenoh::Result<()> {
+        let modes = self.options.own_setting("scouting/multicast/autoconnect");
+        if modes.as_ref().and_then(Value::as_array).map_or(self.options.mode == Mode::Router, Vec::is_empty) {
+            return Ok(());
+        }
+        let (sender, answers) = mpsc::channel(ANSWERS);
+        let scout = zenoh::scout(WhatAmI::Peer | WhatAmI::Router, config).callback(move |hello| {
+            drop(sender.try_send(Neighbor {
+                id: u128::from_le_bytes(hello.zid().to_le_bytes()),
+                is_router: hello.whatami() == WhatAmI::Router,
+                endpoints: hello.locators().iter().map(ToString::to_string).collect(),
+            }));
+        });
+        self.scout = Some((scout.wait()?, answers));
+        Ok(())
+    }
+
+    /// Waits for the next sessions that the one with the id `own` dials. Returns `None` if there is no source.
+    pub(super) async fn next(&mut self, own: u128) -> Option<Vec<Neighbor>> {
+        let (source, named) = tokio::select! {
+            Some(named) = async { Some(self.gossip.as_mut()?.recv().await) } => {
+                ("gossip", named.inspect_err(|error| tracing::warn!(%error, "missed gossip")).unwrap_or_default())
+            }
+            Some(answer) = async { self.scout.as_mut()?.1.recv().await } => ("multicast", vec![answer]),
+            else => return None,
+        };
+        Some(named.into_iter().filter_map(|it| select(it, own, &self.options, source)).collect())
     }
 }
 
-/// Returns the neighbor with its allowed endpoints, if a peer with these settings dials it.
-fn select(mut neighbor: Neighbor, own: u128, settings: &ZenohSettings) -> Option<Neighbor> {
-    let of_peer = |key| settings.get(key).map(|value| value.get("peer").unwrap_or(value));
+/// Returns the neighbor with its allowed endpoints, if the section `source` of `scouting` says to dial it.
+fn select(mut neighbor: Neighbor, own: u128, options: &SessionOptions, source: &str) -> Option<Neighbor> {
+    let settings = options.settings();
+    let setting = |key| options.own_setting(&format!("scouting/{source}/{key}"));
     let allows = |list: Option<&Value>, name: &str| {
         list.and_then(Value::as_array).is_none_or(|list| list.iter().any(|item| item == name))
     };
@@ -61,11 +89,11 @@ fn select(mut neighbor: Neighbor, own: u128, settings: &ZenohSettings) -> Option
     neighbor.endpoints.truncate(MAX_ENDPOINTS);
     let mode = if neighbor.is_router { "router" } else { "peer" };
     let strategy =
-        of_peer("scouting/gossip/autoconnect_strategy").map(|it| it.get(format!("to_{mode}")).unwrap_or(it));
+        setting("autoconnect_strategy").map(|it| it.get(format!("to_{mode}")).cloned().unwrap_or(it));
     // zenoh compares the bytes of ids in this order.
     let yields =
         strategy.is_some_and(|it| it == "greater-zid") && own.to_le_bytes() < neighbor.id.to_le_bytes();
-    (allows(of_peer("scouting/gossip/autoconnect"), mode) && !yields && !neighbor.endpoints.is_empty())
+    (allows(setting("autoconnect").as_ref(), mode) && !yields && !neighbor.endpoints.is_empty())
         .then_some(neighbor)
 }
 
@@ -90,8 +118,8 @@ mod tests {
             (json!({"transport/link/protocols": ["tls"]}), false),
         ] {
             let endpoints = ["unixsock-stream//a", "tcp/a:1"].map(String::from).to_vec();
-            let settings = ZenohSettings::new(given.as_object().unwrap());
-            let selected = select(Neighbor { id, is_router: false, endpoints }, own, &settings);
+            let options = SessionOptions { config: given.as_object().unwrap().clone(), ..Default::default() };
+            let selected = select(Neighbor { id, is_router: false, endpoints }, own, &options, "gossip");
             assert_eq!(
                 selected.map(|it| it.endpoints.concat()),
                 is_dialed.then(|| "tcp/a:1".into()),
