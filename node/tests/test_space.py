@@ -218,6 +218,30 @@ def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_p
 
 
 @pytest.mark.needs("root")
+@pytest.mark.parametrize("also_damaged", ["shards/1-*/snapshots/*.snapshot", "log/*"])
+def test_a_salvage_that_cannot_use_its_snapshot_file_needs_no_space_for_it(tmp_path: Path, also_damaged: str) -> None:
+    node = single(tmp_path, events={"enabled": False})
+    node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    values, later = {f"tile{number:03}": os.urandom(MIB // 2) for number in range(300)}, os.urandom(1000)
+    with small_disk(node, 900) as disk:
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            grid.collection("things").put_many(values)
+            node.run("shard", "compact", "things/0")
+            node.run("shard", "snapshot", "things/0")
+            grid.collection("things").put("later", later)
+            grid.collection("things").put("last", os.urandom(10_000))
+            node.stop()
+        in_second = later if "log" in also_damaged else values["tile298"]
+        for pattern, payload in ("shards/1-*/data/*/values/*", values.pop("tile007")), (also_damaged, in_second):
+            for file in filter(Path.is_file, disk.glob(f"data/{pattern}")):
+                file.write_bytes(file.read_bytes().replace(payload[500:600], bytes(100)))
+        fill(disk, 70)
+        assert '"tile007" may be missing' in repair(node)
+        with running([node]), odgm.connect(node.endpoint) as grid:
+            assert {item.key: item.value for item in grid.collection("things").list("tile$*")} == values
+
+
+@pytest.mark.needs("root")
 def test_the_copy_of_a_divergent_replica_waits_for_space(tmp_path: Path) -> None:
     settings = {"replicas": 3, "replication": "mst", "events": {"enabled": False}}
     *others, small = prepare_cluster(tmp_path, THINGS | settings)

@@ -42,12 +42,18 @@ pub(crate) fn move_checkpoint_aside(dir: &Path, checkpoint: &Path) -> Result<Str
 
 /// Returns the files below a directory that have further links, with their inodes.
 pub(crate) fn linked_files(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
+    let linked = files(dir)?.into_iter().filter(|(_, file)| file.nlink() > 1);
+    Ok(linked.map(|(path, file)| (path, file.ino())).collect())
+}
+
+/// Returns the files below a directory, if that exists.
+pub(crate) fn files(dir: &Path) -> Result<Vec<(PathBuf, std::fs::Metadata)>> {
     let mut found = Vec::new();
     for path in list_if_exists(dir)? {
         match path.symlink_metadata() {
-            Ok(entry) if entry.is_dir() => found.extend(linked_files(&path)?),
-            Ok(entry) if entry.nlink() > 1 => found.push((path, entry.ino())),
-            _ => {}
+            Ok(entry) if entry.is_dir() => found.extend(files(&path)?),
+            Ok(entry) => found.push((path, entry)),
+            Err(_) => {}
         }
     }
     Ok(found)

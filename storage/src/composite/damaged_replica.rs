@@ -1,5 +1,7 @@
 //! The files and the log of one damaged replica.
 
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -143,27 +145,39 @@ impl DamagedReplica {
         Ok(false)
     }
 
-    /// Deletes the data and the checkpoints of a Raft replica, if its newest snapshot file and the log after that are intact.
-    /// These contain everything, and a salvage can then use the space of the data. Returns whether it did.
+    /// Returns the size of the newest intact snapshot file after which the log is intact, or 0 if the whole log is. These
+    /// contain everything that the data of a Raft replica does.
+    ///
+    /// # Errors
+    /// Any disk error except an unreadable sector.
+    pub fn redundancy(&self) -> Result<Option<u64>> {
+        let files = self.snapshots().0.into_iter().filter(|file| file.info().meta.position >= self.purged());
+        let newest = files.map(SnapshotFile::verify).find_map(Result::ok);
+        let (position, bytes) = newest.map_or((None, 0), |info| (info.meta.position, info.stored_bytes));
+        let (mut is_intact, mut is_empty) = (position >= self.purged(), position.is_none());
+        self.visit_log(position.map_or(0, |at| at.index + 1), &mut |piece| {
+            is_intact &= matches!(piece, Piece::Intact(_));
+            is_empty = false;
+            Ok::<_, Error>(())
+        })?;
+        Ok((is_intact && !is_empty).then_some(bytes))
+    }
+
+    /// Deletes the data and the checkpoints of a Raft replica if they are [redundant](DamagedReplica::redundancy), so that a
+    /// salvage can use their space. Keeps them if the snapshot cannot fit there. Returns whether it deleted them.
     ///
     /// # Errors
     /// Any disk error except an unreadable sector.
     pub fn drop_redundant_data(&self) -> Result<bool> {
-        let (files, has_unreadable) = self.snapshots();
-        let Some(file) = files.into_iter().next().filter(|_| !has_unreadable) else { return Ok(false) };
-        let (position, store) = (file.info().meta.position, self.dir.join("data"));
-        let mut is_intact = store.exists() && position.is_some() && position >= self.purged();
-        is_intact = is_intact && file.verify().is_ok();
-        self.visit_log(position.map_or(0, |at| at.index + 1), &mut |piece| {
-            is_intact &= matches!(piece, Piece::Intact(_));
-            Ok::<_, Error>(())
-        })?;
-        if is_intact {
-            let checkpoints = self.dir.join("checkpoints");
-            checkpoints::directories(&checkpoints)?.iter().try_for_each(|it| checkpoints::remove(it))?;
-            discard_data(&self.dir)?;
+        let (store, checkpoints) = (self.dir.join("data"), self.dir.join("checkpoints"));
+        let Some(needed) = self.redundancy()?.filter(|_| store.exists()) else { return Ok(false) };
+        let files = aside::files(&store)?.into_iter().chain(aside::files(&checkpoints)?);
+        let sizes: HashMap<_, _> = files.map(|(_, file)| (file.ino(), file.len())).collect();
+        if needed > RealDisk.free_bytes(&self.dir)?.saturating_add(sizes.values().sum()) {
+            return Ok(false);
         }
-        Ok(is_intact)
+        checkpoints::directories(&checkpoints)?.iter().try_for_each(|it| checkpoints::remove(it))?;
+        discard_data(&self.dir).map(|()| true)
     }
 
     /// Returns the last entry that was purged from the log.

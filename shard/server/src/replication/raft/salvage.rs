@@ -11,10 +11,10 @@ use odgm_storage::snapshot::SnapshotMeta;
 use uuid::Uuid;
 
 use super::stopped::{decode, only_voter, voters};
-use crate::Result;
 use crate::cluster::ReplicaRecord;
 use crate::state::doubts::Doubts;
 use crate::state::{Batch, Input, ObjectTable, Position, salvage};
+use crate::{Error, Result};
 
 /// Bytes of entries after which the store is flushed, and so reports a full disk.
 const FLUSH_BYTES: usize = 4 << 20;
@@ -42,17 +42,25 @@ pub(crate) fn copy(
     if !holes.is_empty() || ObjectTable::open(staged.data().clone())?.applied() < replica.purged() {
         // The log may still reach back to an intact state.
         drop(staged);
-        let earlier = Staged::create(parent, replica)?;
-        if replica.copy_earlier_state(&**earlier.data())?
-            && apply_log(replica, &earlier, &[], commands)?.is_empty()
-        {
-            return Ok((earlier, Vec::new()));
+        match from_earlier_state(replica, parent, commands) {
+            Ok(Some(earlier)) => return Ok((earlier, Vec::new())),
+            Ok(None) => {}
+            // A shortage is no reason to lose keys, but it must not prevent a salvage that loses them anyway.
+            Err(Error::Storage(odgm_storage::Error::Full { .. })) if replica.redundancy()?.is_none() => {}
+            Err(error) => return Err(error),
         }
-        drop(earlier);
         (staged, holes) = from_rows()?;
     }
     holes.extend(apply_log(replica, &staged, &holes, commands)?);
     Ok((staged, holes))
+}
+
+/// Returns a copy that lacks nothing, if there is an intact state from which the log continues.
+fn from_earlier_state(replica: &DamagedReplica, parent: &Path, commands: Commands) -> Result<Option<Staged>> {
+    let earlier = Staged::create(parent, replica)?;
+    let is_whole = replica.copy_earlier_state(&**earlier.data())?
+        && apply_log(replica, &earlier, &[], commands)?.is_empty();
+    Ok(is_whole.then_some(earlier))
 }
 
 /// Returns the holes that the log adds.
@@ -98,7 +106,7 @@ fn apply_log(
             unflushed = 0;
             data.flush()?;
         }
-        Ok::<_, crate::Error>(())
+        Ok::<_, Error>(())
     })?;
     Ok(doubts.into_holes().chain(lacks_entries.then(|| Hole::everything(Keyspace::Data))).collect())
 }
