@@ -11,6 +11,7 @@ import urllib.parse
 import urllib.request
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import odgm
 import odgm.aio
@@ -193,7 +194,7 @@ def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, gri
                 assert call("list", pattern=key) == {"gives": [earlier]}, name
             for do, fields, expected in ("increment", {}, "2"), ("put", {"value": "7"}, "7"), ("erase", {}, None):
                 assert "gives" in call(do, key=key, **fields) and read(call, key) == expected, (name, do)
-                assert read(clients["zenoh"], key) == fields.get("value")
+                assert read(clients["zenoh"], key) == expected
                 assert read(literally, key) == (expected if do == "increment" else None)
         for deleted in key, f"{root}/**", key.replace("mode", "m$*"):
             literally("put", key, "1")
@@ -207,6 +208,25 @@ def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, gri
         assert things.transaction(when=[check], then=[odgm.Increment(key)]) and things.get(key).text == "42"
         things.put_many({key: 0})
         assert (read(literally, key), things.get(key).text) == (None, "0")
+
+
+@pytest.mark.parametrize("kind", ["captured", "series"])
+def test_all_clients_read_what_was_stored_before_the_capture(node, grid, kind):
+    root, things = uuid.uuid4().hex[:8], create(grid, partitions=4)
+    names = [f"{root}/{name}" for name in "abcd"]
+    for name in names:
+        things.put(name, "earlier", attachment=b"note")
+    things.put("e", "own")
+    capture = {"keys": f"{root}/**"} | ({"series": "1d"} if kind == "series" else {})
+    (patch := node.directory / "patch.json").write_text(json.dumps({"capture": [capture]}))
+    node.run("collection", "update", things.name, "--file", str(patch))
+    with odgm.connect(node.endpoint) as new, all_clients(node, new, new.collection(things.name), True) as clients:
+        for name, value in (dict.fromkeys(names, "earlier") | {f"{root}/e": "own", f"{root}/f": None}).items():
+            until(lambda name=name, value=value: {read(call, name) for call in clients.values()} == {value})
+        for selector in names[0], f"{names[0]}?at={datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}":
+            assert [bytes(reply.ok.attachment) for reply in grid.session.get(selector)] == [b"note"]
+        clients["zenoh"]("put", names[0], "later")
+        assert {read(call, names[0]) for call in clients.values()} == {"later"}
 
 
 @pytest.mark.parametrize("kind", ["captured", "series"])

@@ -13,6 +13,7 @@
 
 mod answering;
 mod backlog;
+mod earlier;
 pub(super) mod inbox;
 mod known;
 mod probes;

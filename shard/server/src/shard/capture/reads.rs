@@ -1,20 +1,22 @@
 //! Gets on captured keys, answered as a zenoh storage does: one sample per key, and no reply for an absent
 //! key. An error reply means that the query is invalid or that its result is incomplete.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage::data::Direction;
-use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
+use odgm_transport::session::{Query, Reply, Sample, Timestamp};
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
 use odgm_transport::{KeyExpr, Session};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::earlier::EarlierRead;
 use super::inbox::{CaptureInbox, Get};
 use super::wanted::{Wanted, parameter};
 use super::{answering, rmw, series};
@@ -108,41 +110,58 @@ impl<R: Runtime> RequestHandler<R> {
                 && parameter(&get.query, "_time").is_none()
                 && parameter(&get.query, "at").is_none()
         });
+        let mut missed = Vec::new();
         if !points.is_empty() {
             let (this, inbox, horizon) = (self.clone(), inbox.clone(), horizon.clone());
-            R::seldom_blocking(move || match this.view(horizon) {
-                Ok(view) => points
-                    .into_iter()
-                    .for_each(|get| drop(contain(|| this.answer_captured_key(&view, &inbox, get)))),
-                Err(refused) => {
-                    points.into_iter().for_each(|get| this.refuse(Plane::Data, get.query, refused.clone()))
-                }
+            missed = R::seldom_blocking(move || {
+                let view = this.view(horizon);
+                let answer = |get: Get| match &view {
+                    Ok(view) => contain(|| this.answer_captured_key(view, &inbox, get)).ok()?,
+                    Err(refused) => {
+                        this.refuse(Plane::Data, get.query, refused.clone());
+                        None
+                    }
+                };
+                points.into_iter().filter_map(answer).collect()
             })
             .await;
         }
+        let retry = async |(earlier, get): (EarlierRead, Get)| {
+            if let Some(Some(reply)) = stop.run_until_cancelled(Box::pin(earlier.run(&self, &session))).await
+            {
+                get.query.respond(reply);
+            }
+        };
         let stream =
             |get| self.clone().stream_captured(&session, inbox.clone(), get, horizon.clone(), stop.clone());
-        join_all(streams.into_iter().map(stream)).await;
+        join(join_all(streams.into_iter().map(stream)), join_all(missed.into_iter().map(retry))).await;
     }
 
-    fn answer_captured_key(&self, view: &ObjectView, inbox: &CaptureInbox, Get { query, key, .. }: Get) {
-        let current = |key: ObjectKey| match view.get(&key)? {
-            Some(record) if view.is_outdated(&key, record.time)? => Ok(None),
+    /// Returns the get if its earlier key is still to be read.
+    fn answer_captured_key(
+        &self,
+        view: &ObjectView,
+        inbox: &CaptureInbox,
+        get: Get,
+    ) -> Option<(EarlierRead, Get)> {
+        let current = |key: &ObjectKey| match view.get(key)? {
+            Some(record) if view.is_outdated(key, record.time)? => Ok(None),
             found => Ok(found),
         };
-        match key.filter(|key| !inbox.withdrawn.contains(key)).map_or(Ok(None), current) {
-            Ok(None) => {}
-            Ok(Some(record)) if query.has_room(record.value.size()) => {
-                let sample = self.captured_sample(query.key.clone(), Some(record.value), record.time);
+        match get.key.as_ref().filter(|key| !inbox.withdrawn.contains(key)).map_or(Ok(None), current) {
+            Ok(None) => return EarlierRead::of(inbox, &get).map(|earlier| (earlier, get)),
+            Ok(Some(record)) if get.query.has_room(record.value.size()) => {
+                let sample = self.captured_sample(get.query.key.clone(), Some(record.value), record.time);
                 self.metrics.reads_ok(Plane::Data).increment(1);
-                query.respond(Ok(sample));
+                get.query.respond(Ok(sample));
             }
             Ok(Some(_)) => {
                 let busy = refusal::busy("too many large replies are waiting for their callers");
-                self.refuse(Plane::Data, query, busy);
+                self.refuse(Plane::Data, get.query, busy);
             }
-            Err(error) => self.refuse(Plane::Data, query, refusal::of(error)),
+            Err(error) => self.refuse(Plane::Data, get.query, refusal::of(error)),
         }
+        None
     }
 
     async fn stream_captured(
@@ -166,12 +185,19 @@ impl<R: Runtime> RequestHandler<R> {
         let Ok(mut permit) = R::timeout(limits.timeout, self.budget.stream_permit()).await else {
             return self.refuse(Plane::Data, get.query, refusal::busy("too many lists are being streamed"));
         };
+        let second = EarlierRead::of(&wanted.inbox, &get).filter(|_| !wanted.leaves(&wanted.keys));
+        let (this, stopped) = (self.clone(), stop.clone());
         let mut streamed = Box::pin(R::blocking(move || {
             let Get { query, _reservation, .. } = get;
             let (view, replies) = (self.view(horizon), query.stream());
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
             let check = || if is_over() { Err(Error::Timeout(timeout)) } else { Ok(()) };
-            let send = |view| contain(|| self.send_captured(&view, &wanted, &replies, &check))?;
+            let is_empty = Cell::new(true);
+            let reply = |reply| {
+                is_empty.set(false);
+                replies.send(reply).is_ok()
+            };
+            let send = |view| contain(|| self.send_captured(&view, &wanted, &reply, &check))?;
             let earlier = |view| match wanted.at {
                 Some(moment) if !wanted.leaves(&wanted.keys) => self.view_at(view, moment),
                 _ => Ok(view),
@@ -180,14 +206,23 @@ impl<R: Runtime> RequestHandler<R> {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
                 Err(refused) => {
                     self.metrics.refused(Plane::Data.name(), refused.code.name());
-                    // The caller may be gone.
-                    let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+                    reply(refused.reply_to("", Uuid::new_v4));
                 }
             }
+            second.filter(|_| is_empty.get()).map(|earlier| (earlier, replies, _reservation))
         }));
-        if R::timeout(SLOW_STREAM, &mut streamed).await.is_err() {
-            permit.mark_slow();
-            streamed.await;
+        let missed = match R::timeout(SLOW_STREAM, &mut streamed).await {
+            Ok(missed) => missed,
+            Err(_) => {
+                permit.mark_slow();
+                streamed.await
+            }
+        };
+        drop(permit);
+        if let Some((earlier, replies, _reservation)) = missed {
+            let reply = stopped.run_until_cancelled(Box::pin(earlier.run(&this, session))).await.flatten();
+            // An error means that the caller is gone.
+            R::blocking(move || drop(reply.map(|reply| replies.send(reply)))).await;
         }
     }
 
@@ -197,7 +232,7 @@ impl<R: Runtime> RequestHandler<R> {
         &self,
         view: &ObjectView,
         wanted: &Wanted,
-        replies: &ReplyStream,
+        reply: &dyn Fn(Reply) -> bool,
         check: &(dyn Fn() -> crate::Result<()> + Sync),
     ) -> Result<(), Refusal> {
         let send = |key: KeyExpr<'static>, mut value: Option<Value>, time| {
@@ -207,7 +242,9 @@ impl<R: Runtime> RequestHandler<R> {
             let mut sample = self.captured_sample(key, value, time);
             // An advanced subscriber drops a sample whose timestamp is older than that of another key.
             sample.timestamp.take_if(|_| wanted.is_for_subscriber);
-            replies.send(Ok(sample)).inspect(|_| self.metrics.listed.increment(1)).is_ok()
+            let is_sent = reply(Ok(sample));
+            self.metrics.listed.increment(is_sent.into());
+            is_sent
         };
         if wanted.leaves(&wanted.keys) {
             return Ok(());

@@ -55,13 +55,24 @@ pub(super) fn read(
                 reader.read_decoding(range, wanted.capture.decoder(&stored))?
             }
         };
-        for sample in samples {
+        let mut samples = samples.peekable();
+        let lacks_value = wanted.window.is_none() && !wanted.is_for_subscriber && samples.peek().is_none();
+        let own = if lacks_value { own_value(view, &stored)? } else { None };
+        for sample in samples.chain(own.map(Ok)) {
             if !send(key.clone(), sample?) {
                 return Ok(());
             }
         }
     }
     Ok(())
+}
+
+/// Returns what a put has stored before cluster format 8, unless the object is a lock or a file.
+fn own_value(view: &ObjectView, key: &ObjectKey) -> Result<Option<Sample>> {
+    if view.head(&key.object)?.is_none_or(|head| head.is_lock || head.entries > 0) {
+        return Ok(None);
+    }
+    Ok(view.get(key)?.map(|record| Sample { time: record.time, key: key.clone(), record }))
 }
 
 fn is_withdrawn(view: &ObjectView, wanted: &Wanted, key: &ObjectKey) -> Result<bool> {

@@ -309,7 +309,7 @@ impl<R: Runtime> CaptureTask<R> {
         let state = self.handler.state.clone();
         let (absent, present): (Vec<_>, Vec<_>) = R::blocking(move || {
             let view = state.view();
-            earlier.into_iter().partition(|it| matches!(view.get(it.step.key()), Ok(None)))
+            earlier.into_iter().partition(|it| matches!(view.describe(it.step.key()), Ok(None)))
         })
         .await;
         absent.iter().for_each(|it| self.inbox.lock().backlog.settle(it.number, R::uptime()));
