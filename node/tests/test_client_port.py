@@ -1,5 +1,6 @@
 """Slow readers, ended subscriptions and stock peers at the client ports of three nodes."""
 
+import re
 import threading
 from contextlib import ExitStack, closing
 
@@ -100,6 +101,24 @@ def test_ended_subscriptions_renew_the_connections_between_nodes(cluster):
         end_subscriptions(session, 4_300)
         until(lambda: sum(metric(node, "odgm_renewed_connections_total") for node in nodes) >= 2)
         until(lambda: await_put(session) or events.try_recv())
+
+
+@pytest.mark.parametrize("setup", SETUPS, ids="-".join)
+def test_ended_subscriptions_leave_no_branches_in_any_key_tree(tmp_path, setup):
+    nodes = prepare_cluster(tmp_path, COLLECTION)
+    transport = configure(nodes, tmp_path, *setup)
+    for node in nodes:
+        node.environment["RUST_LOG"] = "zenoh::net::routing::dispatcher::resource=debug"
+
+    def freed(node):
+        return len(set(re.findall(r"Unregister resource odgm/@ev/default/0/(job\d+)\s", (node.directory / "log").read_text())))
+
+    with running(nodes), connect(nodes[1].endpoint, transport=transport) as session:
+        for key in (f"odgm/@ev/default/0/job{number}/{entry}" for number in range(100) for entry in "ab"):
+            session.declare_subscriber(key).undeclare()
+        end_subscriptions(session, 4_100)
+        session.close()
+        until(lambda: [freed(node) for node in nodes] == [100] * 3)
 
 
 def test_a_client_is_never_renewed_and_sees_no_token_vanish_in_a_renewal(tmp_path):

@@ -4,6 +4,7 @@
 
 mod backlog;
 mod batch;
+pub(crate) mod branches;
 mod budget;
 mod connection;
 mod declarations;
@@ -21,5 +22,5 @@ mod tokens;
 pub(super) use self::batch::Format;
 pub(super) use self::connection::serve;
 pub(super) use self::party::Party;
-pub(crate) use self::state::Protection;
 pub use self::state::ProtectionStats;
+pub(crate) use self::state::{Leftovers, Protection};

@@ -9,6 +9,7 @@ use super::announcer;
 use super::error::session_error;
 use super::workarounds::dialing::{Discovery, is_dialed_by_zenoh};
 use super::workarounds::links::{TransportGuard, number};
+use super::workarounds::pruning;
 use super::workarounds::scouting::answer_scouts;
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
@@ -59,7 +60,7 @@ pub(super) async fn start(
         listed.map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
     config.insert_json5("connect/endpoints", &listed.to_string()).map_err(session_error)?;
     let scouts = options.settings().flag("scouting/multicast/enabled") == Some(true);
-    let scouting = protection.clone().filter(|protection| scouts && protection.ports.get().is_some());
+    let scouting = protection.clone().filter(|_| scouts);
     let mut discovery = Discovery::new(options);
     if scouting.is_some() {
         discovery.scout(config.clone()).map_err(session_error)?;
@@ -73,14 +74,18 @@ pub(super) async fn start(
     let mut runtime = RuntimeBuilder::new(config).build().await.map_err(session_error)?;
     let shared = DynamicRuntime::from(runtime.clone());
     links.attach(&runtime);
-    if let Some(protection) = protection {
+    if let Some(protection) = protection.clone() {
         links.protection.get_or_init(|| protection.clone());
         announcer::attach(&runtime, &links, protection);
     }
-    shared.new_handler(links);
+    shared.new_handler(links.clone());
     // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;
     let starting = async {
+        let dials_client_ports = !options.identities.is_empty() && options.listen.is_empty();
+        if protection.is_some() || dials_client_ports {
+            pruning::start(&runtime, &session, links, protection.as_ref()).map_err(session_error)?;
+        }
         if let Some(protection) = gossiping {
             discovery.hear_gossip(&session, protection).map_err(session_error)?;
         }

@@ -11,6 +11,7 @@ mod linger;
 pub(super) mod links;
 mod newcomer;
 pub(super) mod presence;
+pub(super) mod pruning;
 pub(super) mod runtime;
 pub(super) mod scouting;
 mod succession;
@@ -20,7 +21,7 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 19] = [
+    const VERIFIED: [(&str, &str); 20] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
@@ -29,6 +30,7 @@ mod tests {
         ("links", "1.10.2"),
         ("newcomer", "1.10.2"),
         ("presence", "1.10.2"),
+        ("pruning", "1.10.2"),
         ("runtime", "1.10.2"),
         ("scouting", "1.10.2"),
         ("succession", "1.10.2"),

@@ -96,9 +96,14 @@ impl Neighbors {
 /// to no handler.
 pub(super) fn echo(neighbors: &[Neighbor]) -> Option<NetworkMessage> {
     let payload = serde_json::to_vec(neighbors).ok().filter(|_| !neighbors.is_empty())?;
+    Some(sample(ECHO_KEY, payload))
+}
+
+/// Returns a sample that the relay adds for the node at the other end.
+pub(super) fn sample(key: &'static str, payload: Vec<u8>) -> NetworkMessage {
     let put = PushBody::Put(Put { payload: payload.into(), ..Put::default() });
     let ext_qos = push::ext::QoSType::new(Priority::Data, CongestionControl::Block, false);
-    Some(NetworkBody::Push(Push { wire_expr: ECHO_KEY.into(), ext_qos, ..put.into() }).into())
+    NetworkBody::Push(Push { wire_expr: key.into(), ext_qos, ..put.into() }).into()
 }
 
 struct LinkState {

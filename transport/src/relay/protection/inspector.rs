@@ -9,6 +9,7 @@ use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 use zenoh_protocol::network::interest::InterestMode;
 use zenoh_protocol::network::{Declare, NetworkBody, NetworkMessage};
 
+use super::branches::Branches;
 use super::declarations;
 use super::gossip::{self, Neighbors};
 use super::key_ids::{self, KeyIds, Renewal};
@@ -26,6 +27,8 @@ pub(super) struct Inspector<'a> {
     is_node: AtomicBool,
     /// Only for a party that learns of all tokens through this session.
     tokens: Option<Mutex<Tokens>>,
+    /// Of the received and of the sent messages.
+    branches: Mutex<[Branches; 2]>,
     pub(super) renewal: watch::Sender<Renewal>,
 }
 
@@ -45,6 +48,7 @@ impl<'a> Inspector<'a> {
             is_running_node,
             is_node: AtomicBool::new(false),
             tokens: protection.is_dependent(party.id, party.mode).then(Mutex::default),
+            branches: Mutex::default(),
             renewal: watch::Sender::new(Renewal::NotNeeded),
         }
     }
@@ -64,6 +68,7 @@ impl<'a> Inspector<'a> {
         state: &mut Direction,
     ) -> Option<Vec<NetworkMessage>> {
         state.ids.record(message);
+        self.branches.lock().unpoisoned()[0].record(message);
         // Applications also assign ids to their publishers, which look unused.
         self.renew(&state.ids, |is_node| match is_node || self.party.mode == WhatAmI::Router {
             true => state.ids.renewal(is_node),
@@ -94,6 +99,7 @@ impl<'a> Inspector<'a> {
     /// Returns what the party receives in place of a message, or `None` to keep it.
     pub(super) fn sent(&self, message: &NetworkBody, state: &mut Direction) -> Option<Vec<NetworkMessage>> {
         state.ids.record(message);
+        self.branches.lock().unpoisoned()[1].record(message);
         self.renew(&state.ids, |is_node| state.ids.renewal(is_node));
         match message {
             NetworkBody::Interest(interest) => Some(vec![key_ids::declined(interest)?]),
@@ -126,6 +132,13 @@ impl<'a> Inspector<'a> {
             let renewal = decide(self.is_node());
             self.renewal.send_if_modified(|due| std::mem::replace(due, renewal.max(*due)) < renewal);
         }
+    }
+}
+
+impl Drop for Inspector<'_> {
+    fn drop(&mut self) {
+        let branches = Branches::distinct(std::mem::take(&mut *self.branches.lock().unpoisoned()));
+        self.protection.prune(branches, self.is_node.load(Ordering::Relaxed).then_some(self.party.id));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use tokio::sync::{Notify, broadcast, watch};
@@ -31,6 +31,20 @@ pub struct ProtectionStats {
     pub renewals: u64,
 }
 
+/// The [branches](super::branches) of a closed connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Leftovers {
+    pub(crate) since: tokio::time::Instant,
+    pub(crate) branches: Arc<[String]>,
+    /// The node at its other end, if that has to be told.
+    pub(crate) node: Option<ZenohIdProto>,
+}
+
+impl Leftovers {
+    /// How many may wait to be pruned.
+    pub(crate) const QUEUED: usize = 4_096;
+}
+
 #[derive(Debug)]
 pub(crate) struct Protection {
     pub(super) is_router: bool,
@@ -47,6 +61,7 @@ pub(crate) struct Protection {
     /// in place of zenoh.
     pub(crate) hears_all_gossip: bool,
     pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
+    pub(crate) leftovers: broadcast::Sender<Leftovers>,
     /// When the connections that are expected back were lost and have returned, by the id of the other session.
     awaited: Mutex<HashMap<u128, (Instant, Option<Instant>)>>,
     /// Notified when the relay has closed the connection of a peer that is no node.
@@ -66,6 +81,7 @@ impl Protection {
             announced: OnceLock::new(),
             hears_all_gossip: relays_tcp && options.can_relay_gossip(),
             discovered: broadcast::Sender::new(GOSSIP_MESSAGES),
+            leftovers: broadcast::Sender::new(Leftovers::QUEUED),
             awaited: Mutex::default(),
             peer_closed: Notify::new(),
             turns_away: watch::Sender::new(false),
@@ -80,6 +96,17 @@ impl Protection {
     pub(crate) fn discover(&self, neighbors: Vec<Neighbor>) {
         // An error means that no session is open. The next one receives the gossip again.
         let _ = self.discovered.send(neighbors);
+    }
+
+    /// Has the branches of a closed connection pruned, also by the `node` at its other end. A router has its own relay.
+    pub(super) fn prune(&self, branches: Vec<String>, node: Option<ZenohIdProto>) {
+        if branches.is_empty() {
+            return;
+        }
+        let node = node.filter(|_| !self.is_router);
+        let leftovers = Leftovers { since: tokio::time::Instant::now(), branches: branches.into(), node };
+        // An error means that the session has closed, with its key tree.
+        let _ = self.leftovers.send(leftovers);
     }
 
     /// Holds the withdrawals of [tokens](super::tokens) for a moment, because this session is about to reconnect.

@@ -62,7 +62,8 @@ fn hello(runtime: &Runtime, protection: &Protection, mut datagram: &[u8], sender
     let scout: Scout = Zenoh080::new().read(&mut datagram).ok()?;
     let whatami = Some(runtime.whatami()).filter(|own| scout.what.matches(*own))?;
     let own = if sender.is_loopback() { runtime.get_locators() } else { runtime.get_locators_noloopback() };
-    let relayed: Vec<_> = protection.ports.get()?.iter().flat_map(|port| port.locators(sender)).collect();
+    let relayed: Vec<_> =
+        protection.ports.get().into_iter().flatten().flat_map(|port| port.locators(sender)).collect();
     let locators = gossip::replaced(own, &relayed);
     let hello = HelloProto { version: zenoh_protocol::VERSION, whatami, zid: runtime.zid().into(), locators };
     let mut answer = Vec::new();
