@@ -193,7 +193,7 @@ def test_a_checkpoint_that_is_set_aside_keeps_no_space_of_its_replica(tmp_path: 
 @pytest.mark.needs("root")
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_path: Path, is_killed: bool) -> None:
-    node = single(tmp_path, events={"enabled": False})
+    node = single(tmp_path, events={"enabled": not is_killed})
     node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
     values = {f"tile{number}": os.urandom(MIB // 2) for number in range(200)}
     with small_disk(node, 700) as disk:
@@ -220,7 +220,7 @@ def test_a_salvage_from_a_snapshot_file_uses_the_space_of_the_damaged_data(tmp_p
 @pytest.mark.needs("root")
 @pytest.mark.parametrize("also_damaged", ["shards/1-*/snapshots/*.snapshot", "log/*"])
 def test_a_salvage_that_cannot_use_its_snapshot_file_needs_no_space_for_it(tmp_path: Path, also_damaged: str) -> None:
-    node = single(tmp_path, events={"enabled": False})
+    node = single(tmp_path)
     node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
     values, later = {f"tile{number:03}": os.urandom(MIB // 2) for number in range(300)}, os.urandom(1000)
     with small_disk(node, 900) as disk:
@@ -235,7 +235,7 @@ def test_a_salvage_that_cannot_use_its_snapshot_file_needs_no_space_for_it(tmp_p
         for pattern, payload in ("shards/1-*/data/*/values/*", values.pop("tile007")), (also_damaged, in_second):
             for file in filter(Path.is_file, disk.glob(f"data/{pattern}")):
                 file.write_bytes(file.read_bytes().replace(payload[500:600], bytes(100)))
-        fill(disk, 70)
+        fill(disk, 50)
         assert '"tile007" may be missing' in repair(node)
         with running([node]), odgm.connect(node.endpoint) as grid:
             assert {item.key: item.value for item in grid.collection("things").list("tile$*")} == values

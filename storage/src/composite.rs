@@ -11,7 +11,7 @@ mod boot;
 mod check;
 pub(crate) mod damage;
 pub(crate) mod damaged_replica;
-mod directory;
+pub(crate) mod directory;
 mod disk_space;
 mod disk_watch;
 mod health;

@@ -114,6 +114,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns whether the disk was full, now or when the storage was poisoned.
+    pub fn is_shortage(&self) -> bool {
+        match self {
+            // This variant keeps only the text of its cause.
+            Error::Poisoned { cause } => cause.starts_with(&Error::Full { path: PathBuf::new() }.to_string()),
+            other => matches!(other, Error::Full { .. }),
+        }
+    }
+
     /// Returns what later calls report after this failure. Damage stays recognizable, so that it is repaired.
     pub(crate) fn as_poison(&self) -> Error {
         match self {

@@ -46,7 +46,7 @@ impl CompositeStorage {
             _ => DamagedLog::of(self.log.clone()),
         };
         let dir = self.shard_dir(group, replica);
-        Ok(DamagedReplica { group, layers: self.layers_of(&dir), dir, log })
+        Ok(DamagedReplica { group, layers: self.layers_of(&dir), dir, log, payloads: None })
     }
 
     /// Returns an empty store for the snapshot that will replace the data of a replica. Blocks on disk I/O.

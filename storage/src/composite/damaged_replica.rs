@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::composite::{DataBackend, Layers, is_damage, replica_files};
-use crate::data::fjall::{FjallData, log_journal, salvage};
+use crate::data::fjall::{FjallData, Payloads, log_journal, salvage};
 use crate::data::hole::Hole;
 use crate::data::stream::StreamReader;
 use crate::data::{ApplicationDataStorage, Durability, Keyspace, SnapshotCapableStorage, WriteBatch};
@@ -70,6 +70,7 @@ pub struct DamagedReplica {
     pub(crate) dir: PathBuf,
     pub(crate) layers: Layers,
     pub(crate) log: DamagedLog,
+    pub(crate) payloads: Option<Payloads>,
 }
 
 impl DamagedReplica {
@@ -154,13 +155,31 @@ impl DamagedReplica {
         let files = self.snapshots().0.into_iter().filter(|file| file.info().meta.position >= self.purged());
         let newest = files.map(SnapshotFile::verify).find_map(Result::ok);
         let (position, bytes) = newest.map_or((None, 0), |info| (info.meta.position, info.stored_bytes));
-        let (mut is_intact, mut is_empty) = (position >= self.purged(), position.is_none());
-        self.visit_log(position.map_or(0, |at| at.index + 1), &mut |piece| {
-            is_intact &= matches!(piece, Piece::Intact(_));
-            is_empty = false;
+        let entries = self.intact_entries(position)?.filter(|entries| *entries > 0 || position.is_some());
+        Ok(entries.filter(|_| position >= self.purged()).map(|_| bytes))
+    }
+
+    /// Counts the entries of the log after a position. Returns `None` if one is damaged or missing.
+    ///
+    /// # Errors
+    /// Any disk error except an unreadable sector.
+    pub fn intact_entries(&self, after: Option<LogPosition>) -> Result<Option<u64>> {
+        let mut entries = Some(0);
+        self.visit_log(after.map_or(0, |at| at.index + 1), &mut |piece| {
+            entries = entries.filter(|_| matches!(piece, Piece::Intact(_))).map(|entries| entries + 1);
             Ok::<_, Error>(())
         })?;
-        Ok((is_intact && !is_empty).then_some(bytes))
+        Ok(entries)
+    }
+
+    /// Returns whether the replica was on disk, and its store is gone.
+    pub fn lacks_store(&self) -> bool {
+        self.layers.data != DataBackend::Memory && !self.dir.join("data").exists()
+    }
+
+    /// Lets the copy keep large payloads in value files, which versions before 0.4 must not find.
+    pub fn exclude_earlier_versions(&mut self, payloads: Payloads) {
+        self.payloads = Some(payloads);
     }
 
     /// Deletes the data and the checkpoints of a Raft replica if they are [redundant](DamagedReplica::redundancy), so that a
@@ -173,9 +192,11 @@ impl DamagedReplica {
         let Some(needed) = self.redundancy()?.filter(|_| store.exists()) else { return Ok(false) };
         let files = aside::files(&store)?.into_iter().chain(aside::files(&checkpoints)?);
         let sizes: HashMap<_, _> = files.map(|(_, file)| (file.ino(), file.len())).collect();
-        if needed > RealDisk.free_bytes(&self.dir)?.saturating_add(sizes.values().sum()) {
+        // A snapshot repeats the payloads that the data shares with the history.
+        if needed / 2 > RealDisk.free_bytes(&self.dir)?.saturating_add(sizes.values().sum()) {
             return Ok(false);
         }
+        checkpoints::remove_partial(&checkpoints)?;
         checkpoints::directories(&checkpoints)?.iter().try_for_each(|it| checkpoints::remove(it))?;
         discard_data(&self.dir).map(|()| true)
     }

@@ -12,7 +12,7 @@
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const LOG: &str = "log";
 pub(crate) const SHARDS: &str = "shards";
-pub(super) const BALLAST: &str = "ballast";
+pub(crate) const BALLAST: &str = "ballast";
 pub(super) const INODE_BALLAST: &str = "ballast-inodes";
 pub(super) const PROBE: &str = "probe";
 pub(super) const CHECKPOINTS: &str = "checkpoints";

@@ -45,7 +45,9 @@ impl Staged {
         aside::remove(&dir)?;
         let options =
             DataStoreOptions { cache_bytes: 4 << 20, write_buffer_bytes: 32 << 20, ..Default::default() };
-        let data = FjallEngine::new(&options)?.open(&dir.join("data"))?;
+        let engine = FjallEngine::new(&options)?;
+        replica.payloads.into_iter().for_each(|payloads| engine.exclude_earlier_versions(payloads));
+        let data = engine.open(&dir.join("data"))?;
         data.write_behind();
         Ok(Staged { data: data.clone(), store: data, dir })
     }

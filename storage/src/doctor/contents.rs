@@ -139,7 +139,13 @@ impl Contents {
             Ok(LogSource::Copy(log)) => Ok(DamagedLog::of(log.clone())),
             _ => DamagedLog::read(&self.doctor.log_dir()),
         });
-        Ok(DamagedReplica { group, layers: self.layers.of_replica(&dir), dir, log: log.clone()? })
+        Ok(DamagedReplica {
+            group,
+            layers: self.layers.of_replica(&dir),
+            dir,
+            log: log.clone()?,
+            payloads: None,
+        })
     }
 
     /// Returns whether a node can open the log, even if some groups are damaged.
@@ -187,6 +193,15 @@ impl Contents {
     /// Any disk error.
     pub fn set_replica_aside(&self, group: GroupId, replica: u64) -> Result<String> {
         aside::move_aside(&self.doctor.dir, &self.doctor.shards_dir().join(format!("{}-{replica}", group.0)))
+    }
+
+    /// Frees the space that the node holds for a full disk, and takes again when it can. Returns whether there was any.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn release_ballast(&self) -> Result<bool> {
+        let ballast = self.doctor.dir.join(crate::composite::directory::BALLAST);
+        if ballast.exists() { aside::remove(&ballast).map(|()| true) } else { Ok(false) }
     }
 
     /// Moves the whole log to `damaged/`. Every replica must have been salvaged.

@@ -21,6 +21,7 @@ const VERSION: u8 = 2;
 const UNCHECKED_VERSION: u8 = 1;
 const PREFIX: &str = "checkpoint-";
 const SUFFIX: &str = ".manifest";
+const PARTIAL: &str = ".partial";
 
 /// Returns the checkpoint path for a snapshot.
 pub fn path(dir: &Path, id: Uuid) -> PathBuf {
@@ -62,11 +63,18 @@ pub(crate) fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for path in list_if_exists(dir)? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with(PREFIX) && !name.ends_with(SUFFIX) && !name.ends_with(".partial") {
+        if name.starts_with(PREFIX) && !name.ends_with(SUFFIX) && !name.ends_with(PARTIAL) {
             found.push(path);
         }
     }
     Ok(found)
+}
+
+/// Removes what a killed process has left of a checkpoint. Its links would keep the space of replaced files for good.
+pub(crate) fn remove_partial(dir: &Path) -> Result<()> {
+    let mut partial =
+        list_if_exists(dir)?.into_iter().filter(|path| path.to_string_lossy().ends_with(PARTIAL));
+    partial.try_for_each(|path| crate::aside::remove(&path))
 }
 
 /// Reads the note of a checkpoint; returns `None` if there is none.
@@ -88,6 +96,7 @@ pub(crate) fn read_note(checkpoint: &Path) -> Result<Option<SnapshotMeta>> {
 /// Any disk error. A damaged checkpoint is not an error: it is logged and skipped.
 pub fn list(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>> {
     create_dir(dir)?;
+    remove_partial(dir)?;
     let mut complete = Vec::new();
     for path in directories(dir)? {
         match read_note(&path) {
@@ -124,6 +133,7 @@ pub(crate) fn newest(dir: &Path) -> Result<Option<(SnapshotMeta, PathBuf)>> {
 /// # Errors
 /// Any disk error.
 pub(crate) fn remove_superseded(dir: &Path) -> Result<()> {
+    remove_partial(dir)?;
     let mut complete = Vec::new();
     for path in directories(dir)? {
         // Damaged checkpoints are handled later.
@@ -169,7 +179,7 @@ pub(crate) fn set_damaged_aside(root: &Path, dir: &Path) -> Result<()> {
 /// Any disk error.
 pub fn write_note(dir: &Path, meta: &SnapshotMeta) -> Result<()> {
     let note = note_of(&path(dir, meta.id));
-    let partial = dir.join(format!("{PREFIX}{}.partial", meta.id));
+    let partial = dir.join(format!("{PREFIX}{}{PARTIAL}", meta.id));
     let write = || {
         let mut file = std::fs::File::create(&partial)?;
         file.write_all(&encode(meta))?;
@@ -233,6 +243,15 @@ mod tests {
         remove_superseded(dir.path()).unwrap();
         let left = list(dir.path()).unwrap();
         assert_eq!(left.iter().map(|(meta, _)| meta.id).collect::<Vec<_>>(), [Uuid::from_u128(300)]);
+    }
+
+    #[test]
+    fn an_interrupted_checkpoint_or_note_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("checkpoint-1.partial/values")).unwrap();
+        std::fs::write(dir.path().join("checkpoint-2.partial"), b"").unwrap();
+        assert_eq!(list(dir.path()).unwrap(), []);
+        assert_eq!(list_if_exists(dir.path()).unwrap(), Vec::<PathBuf>::new());
     }
 
     #[test]

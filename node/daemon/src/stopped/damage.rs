@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_server::cluster::program::ONE_JOURNAL;
 use odgm_shard_server::cluster::{ClusterMap, Replication};
 use odgm_shard_server::replication::raft::stopped::replay;
 use odgm_shard_server::replication::salvage::Salvaged;
@@ -96,7 +97,11 @@ pub(super) fn salvage(
     Assigned { group, replica, kind }: Assigned,
     parent: &Path,
 ) -> Result<Salvaged> {
-    Salvaged::copy(contents.damaged_replica(stored(group), replica.0)?, (group, replica), kind, parent)
+    let mut damaged = contents.damaged_replica(stored(group), replica.0)?;
+    if Identity::read(parent).ok().flatten().is_some_and(|identity| identity.format >= ONE_JOURNAL) {
+        damaged.exclude_earlier_versions(odgm_shard_server::state::payloads);
+    }
+    Salvaged::copy(damaged, (group, replica), kind, parent)
 }
 
 /// Returns whether the log was purged beyond the state that the replica would start from.

@@ -55,7 +55,9 @@ pub fn repair(dir: &Path, scratch: &Path) -> anyhow::Result<Repaired> {
         (Ok(contents), Some(Identity { node, membership: Some(membership), .. })) => {
             let losses = Losses::open(Arc::new(RealDisk), dir)?;
             let salvage = Salvage { contents, dir, scratch, node, losses, repaired: &mut repaired };
-            salvage.run(membership.system_replica).context("failed to salvage")?;
+            let outcome = salvage.run(membership.system_replica);
+            let earlier = repaired.done.iter().chain(&repaired.lost).map(String::as_str);
+            outcome.with_context(|| Vec::from_iter(earlier.chain(["failed to salvage"])).join("; "))?;
         }
         (Err(error), _)
             if !is_damage(&error) && !matches!(error, Error::Refused { .. } | Error::Engine(_)) =>
@@ -157,13 +159,18 @@ impl Salvage<'_> {
             self.contents.keep_in_memory(stored(group), replica.0)?;
         }
         let mut copy = damage::salvage(&self.contents, assigned, self.dir);
-        if matches!(copy, Err(odgm_shard_server::Error::Storage(Error::Full { .. })))
+        let lacks_space = |copy: &Result<_, _>| matches!(copy, Err(odgm_shard_server::Error::Storage(it)) if it.is_shortage());
+        if lacks_space(&copy) && self.contents.release_ballast()? {
+            copy = damage::salvage(&self.contents, assigned, self.dir);
+        }
+        if lacks_space(&copy)
             && assigned.kind == Replication::Raft
             && self.contents.damaged_replica(stored(group), replica.0)?.drop_redundant_data()?
         {
             copy = damage::salvage(&self.contents, assigned, self.dir);
         }
-        copy.map(Some).with_context(|| format!("copying replica {replica} of group {group}"))
+        let remedy = if lacks_space(&copy) { " (free some space, and repeat the repair)" } else { "" };
+        copy.map(Some).with_context(|| format!("copying replica {replica} of group {group}{remedy}"))
     }
 
     fn commit(

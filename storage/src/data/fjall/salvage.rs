@@ -74,6 +74,8 @@ pub(super) fn link(store: &Path, into: &Database) -> Result<(Vec<Row>, Vec<Hole>
                     return Ok(());
                 }
                 None => None,
+                // The history does not survive a loss.
+                Some(_) if keyspace == Keyspace::History && !holes.is_empty() => None,
                 Some(stored) if !values.keep(keyspace, &stored) => {
                     let row = values.resolve(keyspace, stored)?;
                     holes.extend(row.is_none().then(|| Hole::of_key(keyspace, key.clone())));

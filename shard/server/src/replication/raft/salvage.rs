@@ -38,16 +38,19 @@ pub(crate) fn copy(
         let staged = Staged::create(parent, replica)?;
         staged.link_rows(replica).map(|holes| (staged, holes))
     };
+    // An import stores a payload once for its object and its changes.
+    if replica.lacks_store()
+        && replica.purged().is_some()
+        && let Some(earlier) = from_earlier_state(replica, parent, commands)?
+    {
+        return Ok((earlier, Vec::new()));
+    }
     let (mut staged, mut holes) = from_rows()?;
     if !holes.is_empty() || ObjectTable::open(staged.data().clone())?.applied() < replica.purged() {
         // The log may still reach back to an intact state.
         drop(staged);
-        match from_earlier_state(replica, parent, commands) {
-            Ok(Some(earlier)) => return Ok((earlier, Vec::new())),
-            Ok(None) => {}
-            // A shortage is no reason to lose keys, but it must not prevent a salvage that loses them anyway.
-            Err(Error::Storage(odgm_storage::Error::Full { .. })) if replica.redundancy()?.is_none() => {}
-            Err(error) => return Err(error),
+        if let Some(earlier) = from_earlier_state(replica, parent, commands)? {
+            return Ok((earlier, Vec::new()));
         }
         (staged, holes) = from_rows()?;
     }
@@ -55,12 +58,21 @@ pub(crate) fn copy(
     Ok((staged, holes))
 }
 
-/// Returns a copy that lacks nothing, if there is an intact state from which the log continues.
+/// Returns a copy that lacks nothing, if there is an intact state from which the log continues. A shortage of space is
+/// no reason to lose keys, so it is an error unless the state or the log is damaged anyway.
 fn from_earlier_state(replica: &DamagedReplica, parent: &Path, commands: Commands) -> Result<Option<Staged>> {
     let earlier = Staged::create(parent, replica)?;
-    let is_whole = replica.copy_earlier_state(&**earlier.data())?
-        && apply_log(replica, &earlier, &[], commands)?.is_empty();
-    Ok(is_whole.then_some(earlier))
+    let is_shortage = |error: &Error| matches!(error, Error::Storage(error) if error.is_shortage());
+    match replica.copy_earlier_state(&**earlier.data()).map_err(Error::from) {
+        Ok(true) => {}
+        Err(error) if !is_shortage(&error) || replica.redundancy()?.is_some() => return Err(error),
+        _ => return Ok(None),
+    }
+    let applied = ObjectTable::open(earlier.data().clone())?.applied();
+    match apply_log(replica, &earlier, &[], commands) {
+        Err(error) if is_shortage(&error) && replica.intact_entries(applied)?.is_none() => Ok(None),
+        holes => Ok(holes?.is_empty().then_some(earlier)),
+    }
 }
 
 /// Returns the holes that the log adds.
