@@ -12,18 +12,7 @@ from typing import Any
 import odgm
 import pytest
 from nodes import DEADLINE, Node, Proxy, running, until
-
-WRONG_CLOCK = """
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t id, struct timespec *time) {
-    int result = syscall(SYS_clock_gettime, id, time);
-    if (id == CLOCK_REALTIME) time->tv_sec += atol(getenv("SECONDS_AHEAD"));
-    return result;
-}
-"""
+from wrong_clock import set_clock
 
 
 def robot_of(directory: Path, endpoint: str, collection: str, name: str = "robot", **options: str) -> Node:
@@ -48,8 +37,7 @@ def conflicts(robot: Node) -> set[tuple[str, str, str]]:
 
 
 def test_no_clock_of_a_robot_changes_the_site(tmp_path: Path, proxy: Proxy, things: odgm.Collection) -> None:
-    library, robot = tmp_path / "clock.so", robot_of(tmp_path, proxy.endpoint, things.name, prefer="local")
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=WRONG_CLOCK, text=True, check=True)
+    robot = robot_of(tmp_path, proxy.endpoint, things.name, prefer="local")
     things.put("r7:permanent", 0)
     things.put("r7:valid", 1, ttl=3600)
     revision = things.put("r7:valid/zone", 2).revision
@@ -57,7 +45,7 @@ def test_no_clock_of_a_robot_changes_the_site(tmp_path: Path, proxy: Proxy, thin
         things.delete(f"r7:revoked{boot - 1}")
         things.put(f"r7:revoked{boot}", 3, ttl=3600)
         expected = contents(things)
-        robot.environment = {"LD_PRELOAD": str(library), "SECONDS_AHEAD": str(ahead)}
+        set_clock(robot, tmp_path, ahead)
         with started(robot) as onboard:
             assert onboard.synced(things.name, wait=DEADLINE)
             until(lambda: contents(onboard.collection(things.name)) == contents(things))

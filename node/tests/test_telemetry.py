@@ -3,14 +3,14 @@
 import contextlib
 import os
 import shutil
-import subprocess
 import time
 from pathlib import Path
 
 import odgm
 import pytest
 from nodes import DEADLINE, Node, Proxy, running, until
-from test_sync_in_the_field import WRONG_CLOCK, contents, started
+from test_sync_in_the_field import contents, started
+from wrong_clock import set_clock
 
 
 def robot_of(directory: Path, endpoint: str, name: str, keep_deleted=False, **description) -> Node:
@@ -18,12 +18,6 @@ def robot_of(directory: Path, endpoint: str, name: str, keep_deleted=False, **de
     robot.config["collections"] = [{"name": name, "partitions": 1, **description}]
     robot.config["mirror"] = [{"collection": name, "objects": "r7", "connect": [endpoint], "keep_deleted": keep_deleted}]
     return robot
-
-
-def set_clock(robot: Node, directory: Path, ahead: int) -> None:
-    library = directory / "clock.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=WRONG_CLOCK, text=True, check=True)
-    robot.environment = {"LD_PRELOAD": str(library), "SECONDS_AHEAD": str(ahead)}
 
 
 def problems(robot: Node) -> str:
@@ -152,3 +146,29 @@ def test_an_outage_of_the_target_extends_no_deadline(tmp_path: Path) -> None:
                 time.sleep(6)
             deadline = source.get("lease").expires
             until(lambda: (copy := target.get("lease")) and (copy.expires - deadline).total_seconds() < 3)
+
+
+def test_a_restore_and_a_standby_keep_the_order_of_a_queue(tmp_path: Path, node: Node, grid: odgm.Grid, name: str) -> None:
+    jobs, ids = grid.create_collection(name, partitions=1), [f"job{number * 37 % 60}" for number in range(60)]
+
+    def add(new):
+        for key in [*new, *reversed(new)]:
+            jobs.put(key, bytes(40_000), ttl=3600 if "1" in key else None)
+            jobs.put(f"{key}/note", 1)
+
+    def served(queue):
+        queue.put("a new one", 0)
+        for _ in range(len(ids) + 1):
+            with queue.claim(ttl=60) as job:
+                yield job.key
+
+    with started(spare := Node(tmp_path, "spare")) as there:
+        node.set_site(spare.endpoint)
+        for part in ids[:50], ids[50:]:
+            add(part)
+            node.run("mirror", name, "--to", "site", "--standby", "--once")
+        spare.run("collection", "promote", name)
+        spare.run("backup", str(tmp_path / "backup"), name)
+        grid.delete_collection(name)
+        node.run("restore", str(tmp_path / "backup"))
+        assert list(served(there.collection(name))) == list(served(jobs)) == [*ids, "a new one"]

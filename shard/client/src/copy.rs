@@ -6,6 +6,7 @@
 //! limits on the write rate.
 
 mod batch;
+mod creation_order;
 mod feed;
 mod follow;
 mod loader;
@@ -15,6 +16,8 @@ mod window;
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use self::creation_order::CreationOrder;
 pub use self::feed::{Fed, Feed};
 pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;

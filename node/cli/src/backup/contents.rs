@@ -1,6 +1,7 @@
 //! The JSON records of a backup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use odgm_node_mirror::roster::Roster;
 pub(crate) use odgm_shard_client::copy::Tally;
@@ -129,6 +130,10 @@ pub(crate) struct Section {
     pub(crate) partition: u32,
     /// The revision of the view that was copied.
     pub(crate) revision: u64,
+    /// The first revision of each object, in key order. Empty if that is also the order of their creation, or if the
+    /// section is too large to be sorted.
+    #[serde(default, skip_serializing_if = "<[u64]>::is_empty")]
+    pub(crate) created: Arc<[u64]>,
     #[serde(flatten)]
     pub(crate) tally: Tally,
 }

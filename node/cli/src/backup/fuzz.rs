@@ -55,8 +55,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let section = |number: u8, writes: &[Write]| {
         let (collection, mut tally) = ("c".to_owned(), Tally::default());
         writes.iter().for_each(|write| tally.add(write));
-        let section =
-            Section { number: number.into(), collection, partition: (number - 1).into(), revision: 3, tally };
+        let section = Section {
+            number: number.into(),
+            collection,
+            partition: (number - 1).into(),
+            revision: 3,
+            created: [].into(),
+            tally,
+        };
         frame(Kind::Section, number, json!(section).to_string().as_bytes())
     };
     let collection = json!({

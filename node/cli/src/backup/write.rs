@@ -4,7 +4,7 @@ use std::io::{self, Write as Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use odgm_shard_client::copy::Write;
+use odgm_shard_client::copy::{CreationOrder, Write};
 use odgm_shard_protocol::protocol::bulk;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::wire::fitting_encoding;
@@ -46,8 +46,22 @@ impl BackupWriter {
     /// Begins the copy of a partition. Readers ignore a section that is not finished.
     pub(crate) fn section(&self, collection: &str, partition: u32) -> SectionWriter {
         let (number, collection) = (self.sections.fetch_add(1, Ordering::Relaxed) + 1, collection.to_owned());
-        let section = Section { number, collection, partition, revision: 0, tally: Tally::default() };
-        SectionWriter { backup: self.clone(), section, pending: Vec::new(), pending_bytes: 0 }
+        let section = Section {
+            number,
+            collection,
+            partition,
+            revision: 0,
+            created: [].into(),
+            tally: Tally::default(),
+        };
+        SectionWriter {
+            backup: self.clone(),
+            section,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            created: Vec::new(),
+            bytes: 0,
+        }
     }
 
     /// Completes the backup and flushes the output. Returns its size in bytes.
@@ -91,16 +105,24 @@ pub(crate) struct SectionWriter {
     section: Section,
     pending: Vec<Write>,
     pending_bytes: usize,
+    /// See [`Section::created`].
+    created: Vec<u64>,
+    /// The size of all writes.
+    bytes: usize,
 }
 
 impl SectionWriter {
-    /// Adds the next key, in key order. Its `expiry_ms` is Unix time.
-    pub(crate) fn add(&mut self, mut write: Write) -> io::Result<()> {
+    /// Adds the next key, in key order, with the first revision of its object. Its `expiry_ms` is Unix time.
+    pub(crate) fn add(&mut self, created: u64, mut write: Write) -> io::Result<()> {
         if let Some(value) = &mut write.value {
             // The first version stored longer encodings than zenoh carries. Readers got this form.
             value.encoding = fitting_encoding(std::mem::take(&mut value.encoding));
         }
         self.section.tally.add(&write);
+        self.bytes += write.size();
+        let Tally { objects, keys, .. } = self.section.tally;
+        let is_sortable = CreationOrder::fits(keys as usize, self.bytes);
+        self.created.resize(if is_sortable { objects as usize } else { 0 }, created);
         self.pending_bytes += write.size();
         self.pending.push(write);
         if self.pending_bytes >= FRAME_BYTES || self.pending.len() >= bulk::MAX_WRITES {
@@ -113,7 +135,9 @@ impl SectionWriter {
     pub(crate) fn finish(mut self, revision: u64) -> io::Result<Section> {
         self.write_pending()?;
         self.section.revision = revision;
-        self.backup.write(Kind::Section, self.section.number, &serde_json::to_vec(&self.section)?)?;
+        let created = if self.created.is_sorted() { Vec::new() } else { self.created };
+        let stored = Section { created: created.into(), ..self.section.clone() };
+        self.backup.write(Kind::Section, self.section.number, &serde_json::to_vec(&stored)?)?;
         Ok(self.section)
     }
 

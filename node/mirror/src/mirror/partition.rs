@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use odgm_shard_client::copy::{Fed, Write};
+use odgm_shard_client::copy::{CreationOrder, Fed, Write};
 use odgm_shard_client::{Event, Listed};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::parameters::millis;
@@ -296,6 +296,10 @@ impl<'a> Track<'a> {
             false => Present::of_partition(source, target, partition, Reading::Cheapest),
         };
         let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
+        // A subset is written key by key, in no order.
+        if target.subset.is_whole() && CreationOrder::fits(to_copy as usize, 0) {
+            comparison.sort_by_creation();
+        }
         let write = async |writer: &mut Writer<'_>| {
             let mut examined = |listed: &Listed| {
                 repairs.note_value(&listed.key, &listed.found, &mut position);

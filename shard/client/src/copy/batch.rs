@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_shard_protocol::model::file::FILE_ENCODING;
 use odgm_shard_protocol::model::series::time_of;
 use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner};
 use odgm_shard_protocol::protocol::bulk::Write;
@@ -56,7 +57,12 @@ impl Batch {
         }
         self.added += 1;
         self.bytes += write.size();
-        self.writes.insert(write.key.clone(), (self.added, write));
+        // The first put of an object decides its place in a work queue. The manifest of a file must follow its chunks.
+        let keeps_place =
+            write.key.entry.is_none() && write.value.as_ref().is_some_and(|it| it.encoding != FILE_ENCODING);
+        let number =
+            self.writes.get(&write.key).filter(|_| keeps_place).map_or(self.added, |(first, _)| *first);
+        self.writes.insert(write.key.clone(), (number, write));
     }
 
     /// Returns the writes of each partition of a layout.

@@ -165,7 +165,7 @@ async fn copy_partition(
 }
 
 fn add(mut section: SectionWriter, keys: Vec<odgm_shard_client::Listed>) -> io::Result<SectionWriter> {
-    keys.into_iter().try_for_each(|listed| section.add(listed.into()))?;
+    keys.into_iter().try_for_each(|listed| section.add(listed.found.created_revision, listed.into()))?;
     Ok(section)
 }
 

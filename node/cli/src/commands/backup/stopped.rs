@@ -88,7 +88,7 @@ fn copy_node(
                             stored => deadline_after(&steps, record.time, stored),
                         });
                         let write = Write { key, value: Some(record.value), expiry_ms };
-                        section.add(write).context(WRITE_FAILED)?;
+                        section.add(record.created_revision, write).context(WRITE_FAILED)?;
                         bar.inc(1);
                     }
                 }

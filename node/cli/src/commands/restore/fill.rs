@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
 use odgm_shard_client::GridClient;
-use odgm_shard_client::copy::{Loader, Reader, Write};
-use odgm_shard_protocol::object::Partition;
+use odgm_shard_client::copy::{CreationOrder, Loader, Reader, Write};
+use odgm_shard_protocol::object::{ObjectId, Partition};
 
 use super::target::{Target, restoring};
 use crate::backup::{Backup, Tally, blocking, now_unix_ms};
@@ -34,13 +34,20 @@ pub(super) async fn load(
     let reading = tokio::task::spawn_blocking(move || {
         source.read_keys(|section, writes| sender.blocking_send((section.clone(), writes)).is_ok())
     });
-    let mut sections = HashMap::<u32, OwnValueLast>::new();
+    let mut sections = HashMap::<u32, (OwnValueLast, OldestFirst)>::new();
     while let Some((section, writes)) = frames.recv().await {
         let Some(loader) = loaders.get_mut(&section.collection) else { continue };
-        let (order, count) = (sections.entry(section.number).or_default(), writes.len() as u64);
-        let writes = order.reorder(writes);
-        let last = (order.keys == section.tally.keys).then(|| order.own.take()).flatten();
-        loader.write(writes.into_iter().chain(last)).await?;
+        let ((order, oldest_first), count) =
+            (sections.entry(section.number).or_default(), writes.len() as u64);
+        let mut writes = order.reorder(writes);
+        let is_last = order.keys == section.tally.keys;
+        writes.extend(order.own.take_if(|_| is_last));
+        if !section.created.is_empty() {
+            oldest_first.add(writes, &section.created);
+            writes =
+                if is_last || oldest_first.held.is_full() { oldest_first.held.take() } else { Vec::new() };
+        }
+        loader.write(writes).await?;
         bar.inc(count);
     }
     let read = reading.await.unwrap_or_else(|error| Err(error.into()));
@@ -49,6 +56,24 @@ pub(super) async fn load(
         loader.flush().await?;
     }
     Ok(())
+}
+
+/// Sorts the objects of a section by their creation.
+#[derive(Default)]
+struct OldestFirst {
+    held: CreationOrder,
+    /// The last object, and the number of objects so far.
+    last: Option<ObjectId>,
+    objects: usize,
+}
+
+impl OldestFirst {
+    fn add(&mut self, writes: Vec<Write>, created: &[u64]) {
+        for write in writes {
+            self.objects += usize::from(self.last.replace(write.key.object.clone()) != self.last);
+            self.held.add(created.get(self.objects - 1).copied().unwrap_or(u64::MAX), write);
+        }
+    }
 }
 
 /// Moves an own value that expires behind the entries of its object. The object may be written in several
