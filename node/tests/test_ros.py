@@ -1,11 +1,13 @@
 """Captures beside stand-ins for ROS 2 on another machine. The network namespace of the tests is the site."""
 
 import contextlib
+import itertools
 import json
 import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +18,7 @@ from machines import other_machine
 from nodes import Node, free_port, prepare_cluster, running, until
 from prerequisites import older_zenoh
 from ros_stand_in import key_of, serialize, text_of
+from rosbags.rosbag2 import Reader
 
 ROUTER = "tcp/10.77.0.2:7447"
 SERIES = "events", "updated", "map", "map_metadata", "tf_static"
@@ -356,3 +359,49 @@ def test_a_live_publisher_hides_no_frames_of_others(robot: list[str], node: Node
             live.close()
             with Ros(robot) as late:
                 until(lambda: late("history", "series/tf_static", 3) == ["camera", "wheel3", "wheel4"])
+
+
+@pytest.mark.parametrize("topic", ["latched/map", "series/map"])
+def test_a_deleted_map_stays_deleted_without_a_history(robot: list[str], tmp_path: Path, topic: str) -> None:
+    [node] = joined([Node(tmp_path)])
+    node.config["collections"] = [it | {"events": {"enabled": False}} for it in COLLECTIONS]
+    collection = topic.partition("/")[0]
+    with Ros(robot) as ros:
+        with running([node]):
+            store(node, ros, topic, "old")
+            node.run("delete", f"{collection}/{key_of(topic)}")
+        ros("observe", topic)
+        with running([node]):
+            recover_after(robot, node, ros, topic, "other")
+            until(lambda: node.count("odgm_capture_stored_total", collection) == 1)
+            node.run("delete", f"{collection}/{key_of(topic)}")
+        ros("publish", topic, "new")
+        with running([node]):
+            wait_for(node, topic, "new")
+
+
+def test_a_recording_begins_with_the_latched_messages(robot: list[str], node: Node, tmp_path: Path) -> None:
+    for publisher in "ab":
+        with Ros(robot) as ros:
+            for topic, number in itertools.product(["series/tf_static", "series/map", "latched/map"], "12"):
+                store(node, ros, topic, publisher + number)
+    with odgm.connect(node.endpoint) as grid:
+        for topic in "series/events", "latched/volatile":
+            grid.session.put(key_of(topic), serialize("volatile"))
+            wait_for(node, topic, "volatile")
+
+    def exported(*arguments: str) -> list[tuple[str, str, list[str]]]:
+        command = [node.program, "--connect", node.endpoint, "export", "--format=mcap", *arguments]
+        (file := tmp_path / "bag.mcap").write_bytes(subprocess.check_output(command))
+        with Reader(file) as bag:
+            return sorted(
+                (channel.topic, text_of(bytes(data)), [it.durability.name for it in channel.ext.offered_qos_profiles])
+                for channel, _, data in bag.messages()
+            )
+
+    since, kept = f"--since={datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}", ["TRANSIENT_LOCAL"]
+    latched = [("/series/map", "b2", kept), ("/series/tf_static", "a2", kept), ("/series/tf_static", "b2", kept)]
+    assert exported("series", since) == latched
+    assert exported("series", since, "--latched=/series/events") == [("/series/events", "volatile", kept), *latched]
+    assert len(exported("series")) == 9
+    assert exported("latched") == [*exported("latched", since), ("/latched/volatile", "volatile", [])]

@@ -377,3 +377,23 @@ def test_json_of_several_keys_and_chunks_is_exported(site: Site, tmp_path: Path)
     assert recorded(site.run("export poses --format mcap")[0], path) == wanted
     strings = recorded(site.run("export poses --format mcap --json-as-string")[0], path)
     assert [STORE.deserialize_cdr(data, "std_msgs/msg/String").data.encode() for *_, data in strings] == rows
+
+
+def test_messages_stay_readable_after_their_definition_has_changed(site: Site, tmp_path: Path) -> None:
+    name, options = "own/msg/Level", f"levels --ros-topic /level --ros-type own/msg/Level --ros-path {tmp_path}"
+    versions = [("create --series 1d", "int32 level", [1]), ("update", "int32 unit\nint32 level", [9, 2])]
+    keys = []
+    for second, (command, text, numbers) in enumerate(versions):
+        define(tmp_path, name, text)
+        site.run(f"collection {command} {options}")
+        (store := get_typestore(Stores.EMPTY)).register(get_types_from_msg(text, name))
+        keys.append(key("level", name, store.hash_rihs01(name)))
+        site.publish(keys[-1], b"\0\1\0\0" + struct.pack(f"<{len(numbers)}i", *numbers), second)
+    site.run("backup", tmp_path / "backup", "levels")
+    site.run("collection delete levels --yes")
+    site.run("restore", tmp_path / "backup")
+    assert site.json("get levels/level") == {"unit": 9, "level": 2}
+    assert b'{"level":1}' in site.run(f"history levels/{keys[0]}")[0]
+    assert len(site.run("list levels/level --where", "/level > 0")[0].splitlines()) == 2
+    messages = make_reader(io.BytesIO(site.run("export levels --format mcap")[0])).iter_messages()
+    assert [schema.data.decode().strip() for schema, _, _ in messages] == [text for _, text, _ in versions]

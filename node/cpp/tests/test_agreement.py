@@ -201,6 +201,7 @@ def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, gri
             stored("put", f"{earlier.partition('/')[0]}/claim", "a worker")
             clients["zenoh"]("put", key, "2")
             grid.session.delete(deleted)
+            assert read(clients["zenoh"], key) is None
             until(lambda: {read(call, key) for call in clients.values()} == {None})
             assert read(stored, f"{earlier.partition('/')[0]}/claim") == "a worker"
         literally("put", key, "41")
@@ -227,6 +228,16 @@ def test_all_clients_read_what_was_stored_before_the_capture(node, grid, kind):
             assert [bytes(reply.ok.attachment) for reply in grid.session.get(selector)] == [b"note"]
         clients["zenoh"]("put", names[0], "later")
         assert {read(call, names[0]) for call in clients.values()} == {"later"}
+
+
+def test_a_plain_get_finds_no_earlier_value_after_its_successor_has_expired(grid):
+    key = f"{uuid.uuid4().hex[:8]}/mode"
+    things = create(grid, capture=[{"keys": key.replace("mode", "*"), "ttl": "3s"}])
+    stored, named = (plain_zenoh(grid.session, things, is_captured) for is_captured in (False, True))
+    stored("put", key, "earlier")
+    named("put", key, "later")
+    until(lambda: read(named, key) != "later")
+    assert (read(named, key), read(stored, key)) == (None, "earlier")
 
 
 @pytest.mark.parametrize("kind", ["captured", "series"])

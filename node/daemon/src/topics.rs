@@ -134,7 +134,7 @@ impl Topic {
 /// # Errors
 /// Fails if subscribers could not read it.
 pub fn check_put(names: &CapturedNames, key: &ObjectKey, value: &[u8]) -> Result<(), Refusal> {
-    let checked = match names.decoder(key) {
+    let checked = match names.current_decoder(key) {
         Some(decoder) => decoder.check(value),
         None if names.wanted_topic().is_some() => ros::check_header(value),
         None => Ok(()),

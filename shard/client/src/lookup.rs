@@ -40,9 +40,12 @@ struct Captures<T> {
 fn with_ros_types(answer: Sample) -> Result<Sample> {
     let mut meta: serde_json::Map<String, Value> = wire::json(&answer)?;
     let Some(types) = meta.remove("ros_types") else { return Ok(answer) };
+    let earlier = meta.remove("earlier_ros_types").unwrap_or_default();
     for capture in meta.get_mut("capture").and_then(Value::as_array_mut).into_iter().flatten() {
-        if let Some(ros_type) = capture["keys"].as_str().and_then(|keys| types.get(keys)) {
-            capture["ros_type"] = ros_type.clone();
+        for (field, all) in [("ros_type", &types), ("earlier_ros_types", &earlier)] {
+            if let Some(own) = capture["keys"].as_str().and_then(|keys| all.get(keys)) {
+                capture[field] = own.clone();
+            }
         }
     }
     Ok(Sample { payload: Some(Value::Object(meta).to_string().into()), ..answer })

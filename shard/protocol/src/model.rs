@@ -32,7 +32,7 @@ pub use claim::{
 };
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,
-    StepDone, TxnDone, Upkeep,
+    StepDone, TopicMark, TxnDone, Upkeep,
 };
 pub use fields::Pointer;
 pub use filter::{Comparison, Filter, Operator};

@@ -125,8 +125,11 @@ pub(super) async fn collection(
         fields.remove("collection");
         // A definition would fill the screen.
         let captures = fields.get_mut("capture").and_then(Value::as_array_mut).filter(|_| !is_description);
-        for ros_type in captures.into_iter().flatten().filter_map(|capture| capture.get_mut("ros_type")) {
-            *ros_type = ros_type["name"].clone();
+        for capture in captures.into_iter().flatten().filter_map(Value::as_object_mut) {
+            capture.remove("earlier_ros_types");
+            if let Some(ros_type) = capture.get_mut("ros_type") {
+                *ros_type = ros_type["name"].clone();
+            }
         }
     }
     show_aligned(format, &done, &[&["partition", "serving"][..], &description::RELEASED_SETTINGS].concat())

@@ -3,6 +3,7 @@
 
 mod fields;
 pub(super) mod jsonl;
+mod latched;
 mod mcap_file;
 mod merge;
 mod recording;
@@ -33,6 +34,9 @@ pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failur
         }
         _ if arguments.since.is_some() || arguments.until.is_some() || arguments.json_as_string => {
             return Err(Failure::Usage("--since, --until and --json-as-string require --format mcap".into()));
+        }
+        _ if !arguments.latched.is_empty() => {
+            return Err(Failure::Usage("--latched requires --format mcap".into()));
         }
         ExportFormat::Jsonl => RecordFormat::Jsonl,
         ExportFormat::Csv => RecordFormat::Csv,

@@ -158,6 +158,10 @@ fn sample(
             if let Some(ros_type) = capture.ros_type.take() {
                 description["ros_types"][&capture.keys] = json!(ros_type);
             }
+            if !capture.earlier_ros_types.is_empty() {
+                let earlier = std::mem::take(&mut capture.earlier_ros_types);
+                description["earlier_ros_types"][&capture.keys] = json!(earlier);
+            }
         }
         description["capture"] = json!(captures);
     }

@@ -267,6 +267,24 @@ pub enum Upkeep {
     MarkOutdated(Vec<(ObjectKey, u64)>),
     /// From now on, claims have tokens, and deliveries are counted. Requires that all nodes read `CLAIM_TOKENS`.
     TrackClaims,
+    /// Marks ROS topics. One that has a message is not marked as deleted. Requires that all nodes read `TOPIC_MARKS`.
+    MarkTopics(TopicMark, Vec<ObjectKey>),
+}
+
+/// A fact about a ROS topic that outlasts its messages and its publishers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TopicMark {
+    /// The messages so far were deleted, so they are not fetched from their publishers again.
+    Deleted,
+    /// A publisher has had the durability `transient_local`.
+    Latched,
+}
+
+impl TopicMark {
+    /// Makes a get on a captured key ask for the mark [`TopicMark::Latched`] instead of the value.
+    pub const LATCHED_PARAMETER: &str = "_odgm_latched";
+    /// The reply if the key has that mark.
+    pub const LATCHED_REPLY: &str = "latched";
 }
 
 /// A command as submitted by a client.

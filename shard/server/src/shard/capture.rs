@@ -13,6 +13,7 @@
 
 mod answering;
 mod backlog;
+mod deletes;
 mod earlier;
 pub(super) mod inbox;
 mod known;
@@ -25,6 +26,7 @@ mod router;
 mod sample;
 mod series;
 mod task;
+mod topic_marks;
 mod wanted;
 mod wildcard;
 mod withdrawn;
@@ -33,4 +35,5 @@ mod writes;
 pub use self::inbox::CaptureInbox;
 pub use self::router::{CaptureRouter, CapturingReplica};
 pub(super) use self::task::run;
+pub(super) use self::topic_marks::deleted_topics;
 pub use self::withdrawn::Withdrawal;

@@ -5,16 +5,20 @@ mod mapping;
 mod names;
 mod spec;
 
+use std::sync::Arc;
+
 use odgm_transport::{intersects, keyexpr};
 
 pub use self::mapping::Capture;
 pub use self::names::CapturedNames;
 pub use self::spec::CaptureSpec;
 use super::error::SpecError;
-use crate::ros::TopicKey;
+use crate::ros::{RosType, TopicKey};
 
 /// Maximum number of captures of a collection.
 pub const MAX_CAPTURES: usize = 16;
+/// Maximum number of replaced ROS types that a capture keeps.
+const EARLIER_TYPES: usize = 8;
 
 /// Validates the captures of one collection, and returns them with `strip_prefix` decided. `before` are the
 /// captures that they replace, whose objects must stay readable.
@@ -45,7 +49,8 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
         let inherited = resolved.iter().chain(before).find(same_prefix).and_then(|other| other.strip_prefix);
         let is_first = !resolved.iter().chain(before).chain(wanted).any(CaptureSpec::strips_prefix);
         let strip_prefix = spec.strip_prefix.or(inherited).or(Some(is_first));
-        let spec = CaptureSpec { strip_prefix, ..spec.clone() };
+        let spec =
+            CaptureSpec { strip_prefix, earlier_ros_types: earlier_ros_types(spec, before), ..spec.clone() };
         check_ros_type(&spec)?;
         let layout = |spec: &CaptureSpec| (spec.object_chunks, spec.strip_prefix);
         check_disjoint(&spec, &resolved, "this collection")?;
@@ -72,6 +77,19 @@ pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<Cap
         resolved.push(spec);
     }
     Ok(resolved)
+}
+
+/// Keeps one valid definition for each other version of a topic's type, unless the capture has no type any more.
+fn earlier_ros_types(spec: &CaptureSpec, before: &[CaptureSpec]) -> Vec<Arc<RosType>> {
+    let Some(current) = &spec.ros_type else { return Vec::new() };
+    let replaced = before.iter().filter(|it| it.keys == spec.keys);
+    let replaced = replaced.flat_map(|it| it.ros_type.iter().chain(&it.earlier_ros_types));
+    let mut versions = std::collections::BTreeSet::from_iter(current.key_suffix().ok());
+    let all = replaced.chain(spec.earlier_ros_types.iter().take(EARLIER_TYPES));
+    all.filter(|it| it.key_suffix().is_ok_and(|version| versions.insert(version)))
+        .take(EARLIER_TYPES)
+        .cloned()
+        .collect()
 }
 
 fn check_ros_type(spec: &CaptureSpec) -> Result<(), SpecError> {

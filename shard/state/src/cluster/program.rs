@@ -26,6 +26,12 @@ pub const SHARED_CHUNKS: u32 = 8;
 /// The first [`FORMATS`] with [`Upkeep::TrackClaims`](crate::state::Upkeep::TrackClaims).
 pub const CLAIM_TOKENS: u32 = 8;
 
+/// The first [`FORMATS`] with [`Upkeep::MarkTopics`](crate::state::Upkeep::MarkTopics).
+pub const TOPIC_MARKS: u32 = 8;
+
+/// The first [`FORMATS`] in which a capture keeps its earlier ROS types.
+pub(crate) const EARLIER_ROS_TYPES: u32 = 8;
+
 /// The first [`FORMATS`] in which a put on a series stores a sample.
 pub const NAMED_SAMPLES: u32 = 8;
 

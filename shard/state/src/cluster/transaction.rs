@@ -170,7 +170,10 @@ pub(super) fn claim_keys(
     wanted: &[CaptureSpec],
 ) -> Result<Vec<CaptureSpec>, Refused> {
     let before = map.collections.get(name).map_or(&[][..], |collection| &collection.record.capture);
-    let resolved = capture::resolve(wanted, before)?;
+    let mut resolved = capture::resolve(wanted, before)?;
+    if formats::common_formats(map) < super::program::EARLIER_ROS_TYPES {
+        resolved.iter_mut().for_each(|spec| spec.earlier_ros_types.clear());
+    }
     for (other, collection) in map.collections.iter().filter(|(other, _)| *other != name) {
         let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
         resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;

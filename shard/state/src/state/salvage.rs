@@ -22,9 +22,9 @@ use super::requests::Requests;
 use super::{Usage, expiry, job, usage};
 use crate::Result;
 
-/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values, and
-/// the items and tombstones of a divergent replica.
-const KEPT: &[u8] = b"rwmt";
+/// The first bytes of the rows of `Index` that are not derived from the values: handoffs, marks of outdated values and
+/// of topics, and the items and tombstones of a divergent replica.
+const KEPT: &[u8] = b"rwxmt";
 /// The same for the remembered outcomes.
 const OUTCOMES: &[u8] = b"pq";
 

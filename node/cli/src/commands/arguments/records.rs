@@ -129,4 +129,7 @@ pub struct Export {
     /// MCAP: write JSON and other text as std_msgs/msg/String, because rosbag2 reads only ROS messages.
     #[arg(long)]
     pub json_as_string: bool,
+    /// MCAP: take this ROS topic for transient_local, although this cluster has not seen its publisher. Repeatable.
+    #[arg(long, value_name = "TOPIC")]
+    pub latched: Vec<String>,
 }

@@ -3,15 +3,16 @@
 use std::io::IsTerminal;
 use std::time::Instant;
 
-use odgm_shard_client::GridClient;
 use odgm_shard_client::copy::{CopyOptions, Reader};
+use odgm_shard_client::{GridClient, Listed};
 use odgm_shard_protocol::model::NameRange;
-use odgm_shard_protocol::object::Partition;
+use odgm_shard_protocol::object::{ObjectKey, Partition};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
+use super::latched;
 use super::mcap_file::McapFile;
 use crate::commands::arguments::Export;
 use crate::commands::list::selected;
@@ -34,15 +35,33 @@ pub(super) async fn export(client: &GridClient, format: Format, arguments: &Expo
     let reader =
         |partition, keys: &str| Reader::new(client, collection, partition, keys, CopyOptions::default());
     let mut file = Box::new(McapFile::new(arguments, names.clone(), times.clone())?);
+    let note_if_latched = async |file: &mut McapFile, key: &ObjectKey| {
+        let name = names.name_of(key)?;
+        let depth = latched::depth(client, &name, &arguments.latched).await?;
+        file.latched.insert(name, depth);
+        Some(depth)
+    };
     if names.is_series() {
         let mut keys = client.list(selected(collection, "*".to_owned()));
         while let Some(page) = keys.next_page().await? {
             for listed in page.objects {
+                if let Some(depth) = note_if_latched(&mut file, &listed.key).await {
+                    let preceding = latched::preceding(client, (collection, &listed.key), times.start, depth);
+                    file = add(Box::pin(preceding).await?, file).await?;
+                }
                 let samples = reader(page.partition, &format!("{}/*", listed.key));
                 file = copy(samples.within(NameRange::of_times(times.clone())), file).await?;
             }
         }
     } else {
+        for topics in ["$*::dds_::$*", "*/$*::dds_::$*"] {
+            let mut keys = client.list(selected(collection, topics.to_owned()));
+            while let Some(page) = keys.next_page().await? {
+                for listed in page.objects {
+                    note_if_latched(&mut file, &listed.key).await;
+                }
+            }
+        }
         for partition in (0..meta.partitions).map(Partition) {
             file = copy(reader(partition, "**"), file).await?;
         }
@@ -80,8 +99,12 @@ async fn copy(mut reader: Reader, mut file: Box<McapFile>) -> Result<Box<McapFil
             Err(error) if error.code() == Some(Code::Compacted) && error.earliest().is_none() => continue,
             Err(error) => return Err(error.into()),
         };
-        file = blocking(move || values.iter().try_for_each(|it| file.add(it)).map(|()| file)).await?;
+        file = add(values, file).await?;
     }
+}
+
+async fn add(values: Vec<Listed>, mut file: Box<McapFile>) -> Result<Box<McapFile>, Failure> {
+    blocking(move || values.iter().try_for_each(|it| file.add(it)).map(|()| file)).await
 }
 
 /// Writes on another thread, so that a stalled reader cannot delay a signal.

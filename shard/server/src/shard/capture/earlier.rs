@@ -17,6 +17,7 @@ use crate::shard::handler::RequestHandler;
 /// The second attempt of a get for one value.
 #[derive(Debug)]
 pub(super) struct EarlierRead {
+    inbox: Arc<CaptureInbox>,
     capture: Arc<Capture>,
     name: KeyExpr<'static>,
     stored: ObjectKey,
@@ -25,11 +26,12 @@ pub(super) struct EarlierRead {
 }
 
 impl EarlierRead {
-    pub(super) fn of(inbox: &CaptureInbox, get: &Get) -> Option<Self> {
+    pub(super) fn of(inbox: &Arc<CaptureInbox>, get: &Get) -> Option<Self> {
         let is_for_value = !get.is_for_subscriber && parameter(&get.query, "_time").is_none();
         Some(EarlierRead {
             stored: get.key.clone().filter(|_| is_for_value)?,
             earlier: inbox.earlier_key(&get.keys)?,
+            inbox: inbox.clone(),
             capture: get.capture.clone(),
             name: get.keys.clone(),
             parameters: parameter(&get.query, "at").map(|at| format!("at={at}")).unwrap_or_default(),
@@ -45,6 +47,12 @@ impl EarlierRead {
             Ok(found) => found,
             refused => return (!is_absent(&refused)).then_some(refused),
         };
+        let written = found.timestamp?.time;
+        let is_gone = !self.capture.would_keep(written, R::wall_clock())
+            || self.inbox.deletes.cover(&self.name, written, R::uptime());
+        if is_gone && self.parameters.is_empty() {
+            return None;
+        }
         // The get has also returned nothing if the captured value is withdrawn.
         self.read(handler, session, &self.stored).await.filter(is_absent)?.err()?;
         let attachment = Attachment::decode(found.attachment.as_ref()?)?.user;

@@ -15,6 +15,7 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
+use super::deletes::RecentDeletes;
 use super::probes::Probes;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
@@ -103,6 +104,7 @@ pub struct CaptureInbox {
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
     pub(super) probes: Probes,
+    pub(super) deletes: RecentDeletes,
     publishers: Mutex<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
@@ -123,6 +125,7 @@ impl CaptureInbox {
             missed: Notify::new(),
             withdrawn: Withdrawn::default(),
             probes: Probes::default(),
+            deletes: RecentDeletes::default(),
             publishers: Mutex::default(),
             budgets,
             now,
@@ -221,6 +224,10 @@ impl CaptureInbox {
         // Log time is ahead of a wall clock that is slow or was set back.
         let log_time = received.committed.max(replay.log_time);
         (received, Arrival { uptime, wall: wall.max(log_time) })
+    }
+
+    pub(super) fn note_delete(&self, names: &KeyExpr<'static>) {
+        self.deletes.add(names.clone(), (self.now)());
     }
 
     /// See [`Capture::earlier_key`].

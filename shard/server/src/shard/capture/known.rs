@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use odgm_shard_protocol::model::series;
+use odgm_shard_protocol::model::{TopicMark, series};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::data::Direction;
 
@@ -27,6 +27,17 @@ pub(super) enum Verdict {
     Old,
     /// Its timestamp precedes this commit time, NTP64, but the clock of its publisher may be behind.
     NewIfAfter(u64),
+}
+
+impl Verdict {
+    /// Also requires that the sample follows the delete of its topic, if there was one.
+    fn after(self, deleted: Option<u64>) -> Self {
+        match (self, deleted) {
+            (Verdict::New, Some(deleted)) => Verdict::NewIfAfter(deleted),
+            (Verdict::NewIfAfter(changed), Some(deleted)) => Verdict::NewIfAfter(changed.max(deleted)),
+            _ => self,
+        }
+    }
 }
 
 impl From<bool> for Verdict {
@@ -82,8 +93,13 @@ pub(super) fn judge(
     samples: &[Published],
     now: u64,
 ) -> Result<Vec<Verdict>> {
+    let deleted = view.topic_mark(TopicMark::Deleted, key)?;
     if capture.series.is_some() {
-        return Ok(new_in_series(view, key, samples)?.into_iter().map(Verdict::from).collect());
+        // A clock that is behind hides only the older ones of the later samples.
+        let verdict = |(at, is_new): (usize, bool)| {
+            Verdict::from(is_new && (samples[at].time >= deleted || at + 1 == samples.len())).after(deleted)
+        };
+        return Ok(new_in_series(view, key, samples)?.into_iter().enumerate().map(verdict).collect());
     }
     let (value, changed) = view.get(key)?.map(|record| (record.value, record.time)).unzip();
     if samples.iter().all(|sample| sample.value == value) {
@@ -107,7 +123,7 @@ pub(super) fn judge(
         (Verdict::New, Some((stored, changed))) if at < stored => Verdict::NewIfAfter(changed),
         (verdict, _) => verdict,
     };
-    Ok(samples.iter().enumerate().map(verdict).collect())
+    Ok(samples.iter().enumerate().map(verdict).map(|verdict| verdict.after(deleted)).collect())
 }
 
 fn new_in_series(view: &ObjectView, key: &ObjectKey, samples: &[Published]) -> Result<Vec<bool>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use odgm_shard_protocol::model::TopicMark;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::{Plane, Refusal};
 use odgm_storage::data::Direction;
@@ -105,7 +106,7 @@ impl<R: Runtime> RequestHandler<R> {
         };
         let (points, streams): (Vec<Get>, Vec<Get>) = gets.into_iter().partition(|get| {
             get.key.is_some()
-                && get.capture.series.is_none()
+                && (get.capture.series.is_none() || asks_if_latched(get))
                 && !get.is_for_subscriber
                 && parameter(&get.query, "_time").is_none()
                 && parameter(&get.query, "at").is_none()
@@ -141,9 +142,17 @@ impl<R: Runtime> RequestHandler<R> {
     fn answer_captured_key(
         &self,
         view: &ObjectView,
-        inbox: &CaptureInbox,
+        inbox: &Arc<CaptureInbox>,
         get: Get,
     ) -> Option<(EarlierRead, Get)> {
+        if let Some(key) = get.key.as_ref().filter(|_| asks_if_latched(&get)) {
+            let value = Value { payload: TopicMark::LATCHED_REPLY.into(), ..Value::default() };
+            match view.topic_mark(TopicMark::Latched, key).transpose()? {
+                Ok(time) => get.query.respond(Ok(self.captured_sample(get.keys, Some(value), time))),
+                Err(error) => self.refuse(Plane::Data, get.query, refusal::of(error)),
+            }
+            return None;
+        }
         let current = |key: &ObjectKey| match view.get(key)? {
             Some(record) if view.is_outdated(key, record.time)? => Ok(None),
             found => Ok(found),
@@ -338,6 +347,10 @@ impl<R: Runtime> RequestHandler<R> {
         let Value { payload, encoding, attachment } = value.unwrap_or_default();
         Sample { key, payload: is_put.then_some(payload), encoding, attachment, timestamp }
     }
+}
+
+fn asks_if_latched(get: &Get) -> bool {
+    parameter(&get.query, TopicMark::LATCHED_PARAMETER).is_some()
 }
 
 /// Returns the commit time of the first retained change from `revision` on.

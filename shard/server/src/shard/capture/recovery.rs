@@ -1,14 +1,15 @@
 //! Fetches missing samples from the caches of their publishers, while this replica is serving.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
-use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::model::series::MAX_AHEAD_MS;
+use odgm_shard_protocol::model::{CollectionRole, TopicMark};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Call, PublisherId, Sample, Source};
@@ -19,6 +20,7 @@ use super::inbox::{CaptureInbox, writing_role};
 use super::known::{Verdict, judge};
 use super::probes::REPLY_TIMEOUT;
 use super::publishers::{Published, Request};
+use super::rmw;
 use crate::cluster::capture::Capture;
 use crate::ntp::unix_ms;
 use crate::replication::Role;
@@ -97,7 +99,8 @@ impl<R: Runtime> Recovery<R> {
 
     async fn recover(&self, key: ObjectKey, requests: Vec<Request>) {
         let Some((capture, name)) = self.inbox.capture_of(&key) else { return };
-        let mut replies = join_all(requests.iter().map(|request| self.fetch(&name, request))).await;
+        let fetching = join_all(requests.iter().map(|request| self.fetch(&name, request)));
+        let (mut replies, ()) = join(fetching, self.mark_latched(&key, &name)).await;
         replies.sort_by_key(|samples| samples.back().map(|newest| newest.time));
         let samples: Arc<[Published]> = replies.into_iter().flatten().collect();
         let mut verdicts = vec![Verdict::Old; samples.len()];
@@ -109,17 +112,30 @@ impl<R: Runtime> Recovery<R> {
                 }
             };
         }
-        let mut replies = Vec::new();
+        let (mut replies, mut asked) = (Vec::new(), BTreeMap::new());
         for (sample, verdict) in samples.iter().zip(verdicts) {
             let is_new = match (verdict, sample.publisher) {
-                (Verdict::NewIfAfter(time), Some(publisher)) => {
-                    self.has_published_since(&name, publisher, time).await
-                }
+                (Verdict::NewIfAfter(time), Some(publisher)) => match asked.entry((publisher, time)) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(new) => *new.insert(self.has_published_since(&name, publisher, time).await),
+                },
                 _ => verdict == Verdict::New,
             };
             replies.push((sample.clone(), is_new));
         }
         self.inbox.offer_replies(&capture, &key, &requests, replies);
+    }
+
+    /// In ROS, only a `transient_local` publisher has a cache. After a failure, the next request for the key repeats this.
+    async fn mark_latched(&self, key: &ObjectKey, name: &str) {
+        let (state, own) = (self.handler.state.clone(), key.clone());
+        let lacks_mark = move || matches!(state.view().topic_mark(TopicMark::Latched, &own), Ok(None));
+        if rmw::is_topic(name)
+            && R::seldom_blocking(lacks_mark).await
+            && let Err(error) = self.handler.mark_topics(TopicMark::Latched, vec![key.clone()]).await
+        {
+            tracing::debug!(name, %error, "failed to mark a topic as latched");
+        }
     }
 
     /// A cache resolves `now()` by its own clock, so the offset of that clock does not matter. `time` is NTP64.

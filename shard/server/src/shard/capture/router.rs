@@ -208,9 +208,10 @@ impl Route {
     }
 
     /// Clients read an earlier key in place of a captured one without a value, so it must not survive a delete.
-    fn delete_earlier_key(&self, name: &str) {
+    fn delete_earlier_key(&self, name: &KeyExpr<'static>, stored: &ObjectKey) {
         let Some(any) = self.layouts.values().flat_map(HashMap::values).next() else { return };
         if let Ok(Some(key)) = contain(|| any.earlier_key(name)) {
+            self.inboxes_of(stored).for_each(|inbox| inbox.note_delete(name));
             self.inboxes_of(&key)
                 .for_each(|inbox| inbox.offer_sample(&self.capture, key.clone(), None, None));
         }
@@ -224,6 +225,9 @@ impl Route {
                     .value
                     .is_none()
                     .then(|| Earlier::of(&inbox.collection, &inbox.captures.borrow(), &name));
+                if earlier.as_ref().is_some_and(|spellings| !spellings.is_empty()) {
+                    inbox.note_delete(&name);
+                }
                 for earlier in [None].into_iter().chain(earlier.into_iter().flatten().map(Some)) {
                     inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone(), earlier);
                 }
@@ -239,8 +243,8 @@ impl Route {
             return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.counts, 1));
         };
         let key = Subject { capture: &self.capture, name: &name, stored: &stored };
-        if sample.value.is_none() {
-            self.delete_earlier_key(&name);
+        if sample.value.is_none() && self.capture.series.is_none() {
+            self.delete_earlier_key(&name, &stored);
         }
         let mut inboxes = self.inboxes_of(&stored);
         if let Some(first) = inboxes.next() {

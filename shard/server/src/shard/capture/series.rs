@@ -2,7 +2,8 @@
 
 use std::collections::HashSet;
 
-use odgm_shard_protocol::model::NameRange;
+use odgm_shard_protocol::model::file::{FILE_ENCODING, UPLOAD_ENCODING};
+use odgm_shard_protocol::model::{NameRange, Record};
 use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::data::Direction;
 use odgm_transport::KeyExpr;
@@ -58,7 +59,7 @@ pub(super) fn read(
         let mut samples = samples.peekable();
         let lacks_value = wanted.window.is_none() && !wanted.is_for_subscriber && samples.peek().is_none();
         let own = if lacks_value { own_value(view, &stored)? } else { None };
-        for sample in samples.chain(own.map(Ok)) {
+        for sample in samples.chain(own.filter(|it| wanted.capture.would_keep(it.time, wanted.now)).map(Ok)) {
             if !send(key.clone(), sample?) {
                 return Ok(());
             }
@@ -69,10 +70,16 @@ pub(super) fn read(
 
 /// Returns what a put has stored before cluster format 8, unless the object is a lock or a file.
 fn own_value(view: &ObjectView, key: &ObjectKey) -> Result<Option<Sample>> {
-    if view.head(&key.object)?.is_none_or(|head| head.is_lock || head.entries > 0) {
+    if view.head(&key.object)?.is_none_or(|head| head.is_lock) {
         return Ok(None);
     }
-    Ok(view.get(key)?.map(|record| Sample { time: record.time, key: key.clone(), record }))
+    let is_file =
+        |record: &Record| [FILE_ENCODING, UPLOAD_ENCODING].contains(&record.value.encoding.as_str());
+    Ok(view.get(key)?.filter(|record| !is_file(record)).map(|record| Sample {
+        time: record.time,
+        key: key.clone(),
+        record,
+    }))
 }
 
 fn is_withdrawn(view: &ObjectView, wanted: &Wanted, key: &ObjectKey) -> Result<bool> {

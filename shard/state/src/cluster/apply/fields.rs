@@ -22,6 +22,8 @@ impl Fields {
     pub(super) fn of(definition: &CollectionDefinition) -> Self {
         let mut definition = definition.clone();
         definition.spec.tombstones = definition.spec.tombstones();
+        // These follow from the changes of `ros_type`.
+        definition.capture.iter_mut().for_each(|capture| capture.earlier_ros_types.clear());
         Fields::of_json(&json!(definition))
     }
 

@@ -107,7 +107,8 @@ fn every_field_takes_effect_or_names_its_command() {
         (series("1d", false), series("1h", true), [false, true]),
         (series("1d", true), limited, [false, true]),
     ];
-    let mut changed = vec!["name".to_owned()];
+    // The name identifies the collection, and the node derives the earlier types.
+    let mut changed = vec!["name".to_owned(), "capture.earlier_ros_types".to_owned()];
     for (first, second, expected) in table {
         for (from, to, is_applied) in [(&first, &second, expected[0]), (&second, &first, expected[1])] {
             let mut cluster = Cluster::new(from.clone());

@@ -25,6 +25,7 @@ pub struct Capture {
     /// How long a series keeps each sample.
     pub series: Option<Duration>,
     pub(super) ros_type: Option<Arc<RosType>>,
+    earlier_ros_types: Vec<Arc<RosType>>,
     /// The keys of the overlapping captures of the other kind, which answer some of the gets.
     shared: Vec<KeyExpr<'static>>,
 }
@@ -39,6 +40,7 @@ impl Capture {
             partitioner: Partitioner::default(),
             series: spec.series.map(|series| series.duration()),
             ros_type: spec.ros_type.clone(),
+            earlier_ros_types: spec.earlier_ros_types.clone(),
             shared: Vec::new(),
         })
     }
@@ -62,6 +64,12 @@ impl Capture {
     /// Returns the keys under which zenoh-ext's advanced publishers of the captured keys announce their caches.
     pub fn caches(&self) -> KeyExpr<'static> {
         KeyExpr::try_from(format!("{}/@adv/pub/**", self.keys())).expect("a key with further chunks is valid")
+    }
+
+    /// Returns whether a sample from this time would still be stored. Both times are NTP64.
+    pub fn would_keep(&self, written: u64, now: u64) -> bool {
+        let age = Duration::from_millis(crate::ntp::unix_ms(now.saturating_sub(written)));
+        self.ttl.or(self.series).is_none_or(|kept| age < kept)
     }
 
     /// Returns the captured keys.
@@ -97,6 +105,13 @@ impl Capture {
 
     /// Returns the decoder of a stored key, if it belongs to this capture and has a ROS type.
     pub fn decoder(&self, stored: &ObjectKey) -> Option<Decoder<'_>> {
+        let (current, name) = (self.ros_type.as_ref()?, self.original_key(stored)?);
+        let mut decoders = [current].into_iter().chain(&self.earlier_ros_types).map(|it| it.decoder(&name));
+        decoders.find(|it| it.check_key().is_ok()).or_else(|| Some(current.decoder(&name)))
+    }
+
+    /// Like [`Capture::decoder`], but never with a type that was replaced.
+    pub(super) fn current_decoder(&self, stored: &ObjectKey) -> Option<Decoder<'_>> {
         Some(self.ros_type.as_ref()?.decoder(&self.original_key(stored)?))
     }
 

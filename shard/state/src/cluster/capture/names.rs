@@ -85,6 +85,11 @@ impl CapturedNames {
         self.captures.iter().find_map(|capture| capture.decoder(stored))
     }
 
+    /// Like [`CapturedNames::decoder`], but never with a type that was replaced.
+    pub fn current_decoder(&self, stored: &ObjectKey) -> Option<Decoder<'_>> {
+        self.captures.iter().find_map(|capture| capture.current_decoder(stored))
+    }
+
     /// Returns how long the samples of a stored key are kept, if it belongs to a series.
     pub fn retention(&self, stored: &ObjectKey) -> Option<std::time::Duration> {
         self.captures.iter().find(|capture| capture.original_key(stored).is_some())?.series

@@ -48,6 +48,10 @@ pub struct CaptureSpec {
     /// its `hash`. `odgm collection create --ros-type` fills it in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ros_type: Option<Arc<RosType>>,
+    /// The last 8 types that `ros_type` has replaced, newest first, which decode the earlier messages. The node fills
+    /// them in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_ros_types: Vec<Arc<RosType>>,
 }
 
 impl CaptureSpec {
@@ -62,6 +66,7 @@ impl CaptureSpec {
             series: None,
             drop_oldest: false,
             ros_type: None,
+            earlier_ros_types: Vec::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Runs the maintenance commands that a replica proposes.
 
-use odgm_shard_protocol::model::PastRule;
+use odgm_shard_protocol::model::{PastRule, TopicMark};
 use odgm_storage::data::Keyspace;
 
 use super::{Executor, Tried};
@@ -10,7 +10,7 @@ use crate::state::expiry::{ClockStep, STEPS_ROW};
 use crate::state::layout::{self, RowFormat};
 use crate::state::numbers::Numbers;
 use crate::state::trail::Noted;
-use crate::state::{Done, Due, Mode, Upkeep, history, job, outdated};
+use crate::state::{Done, Due, Mode, Upkeep, history, job, outdated, topic_marks};
 
 impl Executor<'_, '_> {
     pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Tried<Done> {
@@ -51,6 +51,16 @@ impl Executor<'_, '_> {
             Upkeep::TrackClaims => self.overlay.set_index_row(job::TRACKED, Some(Default::default())),
             Upkeep::MarkOutdated(values) => {
                 values.iter().try_for_each(|(key, time)| outdated::mark(self.overlay, key, *time))?;
+            }
+            Upkeep::MarkTopics(mark, keys) => {
+                let time = self.counters.commit_time.max(self.counters.log_time).to_be_bytes();
+                for key in keys {
+                    let has_samples = key.entry.is_none() && self.overlay.head(&key.object)?.is_some();
+                    if mark != TopicMark::Deleted || !(has_samples || self.has_value(&key)?) {
+                        self.overlay
+                            .set_index_row(topic_marks::row_key(mark, &key), Some(time.to_vec().into()));
+                    }
+                }
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
