@@ -4,6 +4,7 @@ Also runs the released command line and Python package against a new node, and t
 This file runs only by name. ODGM_RELEASE is the commit, which is built unless ODGM_RELEASE_PROGRAM names its program.
 """
 
+import contextlib
 import json
 import os
 import subprocess
@@ -15,6 +16,7 @@ from typing import Any
 
 import pytest
 from commands import CommandLine
+from fleet_torture.run import Fleet
 from nodes import PROGRAM, REPOSITORY, TARGET, Node, prepare_cluster, running, until
 from upgrade_load import COLLECTIONS, Load
 
@@ -232,3 +234,14 @@ def test_the_released_package_passes_its_tests_with_a_new_node(released: int, tm
     tests = [test for name in PACKAGE_TESTS for test in package.glob(f"tests/test_{name}.py")]
     environment = os.environ | {"PYTHONPATH": str(package / "src")}
     subprocess.run([sys.executable, "-m", "pytest", "-q", *tests], cwd=package, env=environment, check=True)
+
+
+@pytest.mark.needs("root")
+@pytest.mark.parametrize("upgraded", ["site", "robots"])
+def test_a_site_and_its_robots_are_upgraded_independently(old, released, tmp_path, upgraded):
+    if released < 7:
+        pytest.skip("this release has no fleet")
+    with contextlib.ExitStack() as stack:
+        fleet = Fleet(tmp_path, 1, stack, (PROGRAM, old) if upgraded == "site" else (old, PROGRAM))
+        fleet.round(3, ["power cut"] * 3, fails_over=False)
+        assert fleet.counts["confirmed wait"]

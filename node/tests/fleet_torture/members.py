@@ -70,7 +70,7 @@ class Robot:
         self.card = self.node.directory / "card"
         self.card.mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "odgm", self.card], check=True)
-        stack.callback(subprocess.run, ["umount", "--lazy", self.card], check=True)
+        stack.callback(subprocess.run, ["umount", "--lazy", str(self.card)], check=True)
         self.links = [stack.enter_context(contextlib.closing(Proxy(node))) for node in site.nodes]
         remote = {"connect": [link.endpoint for link in self.links], "user": name, "password_file": str(site.password)}
         self.node.config["node"]["data_dir"] = str(self.card / "data")
