@@ -205,7 +205,10 @@ impl ZenohSession {
         let Started { runtime, session, tunnels, socket, discovery } =
             Box::pin(opening::start(options, links.clone(), protection.clone())).await?;
         let tunnels = Arc::new(tunnels);
-        let dialer = Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened, discovery);
+        // The session between the nodes has no clients, whose messages it would forward.
+        let forwards = name != "cluster";
+        let dialer =
+            Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened, discovery, forwards);
         for endpoint in options.others().filter(|endpoint| !is_dialed_by_zenoh(options, endpoint)) {
             dialer.add(endpoint.clone()).await;
         }

@@ -107,10 +107,10 @@ pub(super) async fn start(
 
 async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels) -> Result<()> {
     let Some(timeout) = options.connect_timeout.filter(|_| options.mode == Mode::Client) else {
-        return open_sockets(runtime).await.map_err(session_error);
+        return with_idle_reactor(runtime.start()).await.map_err(session_error);
     };
     let begun = Instant::now();
-    while let Err(error) = open_sockets(runtime).await {
+    while let Err(error) = with_idle_reactor(runtime.start()).await {
         if tunnels.refusal().is_none() && begun.elapsed() < timeout {
             let _ = tokio::time::timeout(DIAGNOSIS, dial_through_tunnels(options, tunnels)).await;
         }
@@ -125,13 +125,13 @@ async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels)
     Ok(())
 }
 
-/// Registers the sockets with zenoh's own reactor, as `zenoh::open` does. The caller's reactor stops while all its
-/// workers wait to send large messages, which would then never be sent.
-async fn open_sockets(runtime: &mut Runtime) -> zenoh::Result<()> {
-    let mut starting = std::pin::pin!(runtime.start());
+/// Registers the sockets with a reactor whose threads send nothing, as `zenoh::open` does. The caller's reactor stops
+/// while all its workers wait to send large messages, which would then never be sent.
+pub(super) async fn with_idle_reactor<T>(opening: impl Future<Output = T>) -> T {
+    let mut opening = Box::pin(opening);
     std::future::poll_fn(|context| {
         let _reactor = ZRuntime::Application.enter();
-        starting.as_mut().poll(context)
+        opening.as_mut().poll(context)
     })
     .await
 }

@@ -28,6 +28,7 @@ use super::follower::sibling;
 use super::links::{TransportGuard, number};
 use crate::relay::{Route, Tunnels};
 use crate::unpoisoned::Unpoisoned;
+use crate::zenoh::opening::with_idle_reactor;
 
 /// The first delay between attempts, which then doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -55,6 +56,8 @@ pub(crate) struct Dialer {
     /// Serializes the changes to zenoh's own list.
     changing: tokio::sync::Mutex<()>,
     closed: CancellationToken,
+    /// Whether receiving threads can wait to send on the session. Otherwise they poll its sockets, which is quicker.
+    forwards: bool,
 }
 
 struct Listed {
@@ -82,6 +85,7 @@ impl Dialer {
         tunnels: Arc<Tunnels>,
         opened: UnboundedReceiver<u128>,
         discovery: Discovery,
+        forwards: bool,
     ) -> Arc<Self> {
         let dialer = Arc::new(Dialer {
             closed: runtime.get_cancellation_token().child_token(),
@@ -91,6 +95,7 @@ impl Dialer {
             listed: Mutex::default(),
             discovered: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            forwards,
         });
         dialer.spawn(dialer.clone().discover(discovery)).detach();
         if dialer.runtime.whatami() != WhatAmI::Client {
@@ -271,8 +276,11 @@ impl Dialer {
     async fn connect(&self, peer: ZenohIdProto, locators: Vec<Locator>) {
         self.links.await_release(peer).await;
         // Only closing may cancel this, because zenoh would never dial that peer again.
-        let runtime = self.runtime.clone();
-        let connecting = async move { runtime.connect_peer(&peer, &locators).await };
+        let (runtime, forwards) = (self.runtime.clone(), self.forwards);
+        let connecting = async move {
+            let opening = Box::pin(runtime.connect_peer(&peer, &locators));
+            if forwards { with_idle_reactor(opening).await } else { opening.await }
+        };
         // The caller sees the result in the links of the session.
         let _ = ZRuntime::Net.spawn(self.closed.clone().run_until_cancelled_owned(connecting)).await;
     }
