@@ -57,7 +57,7 @@ def test_a_node_survives_the_withdrawal_of_an_undeclared_key(tmp_path, transport
 
 def test_without_the_relay_zenoh_panics_at_that_withdrawal(tmp_path):
     """Once this fails, delete the withdrawals from relay/protection/declarations.rs."""
-    node = prepare(tmp_path, (endpoint := f"tcp/127.0.0.1:{free_port()}") + "#so_sndbuf=65536")
+    node = prepare(tmp_path, (endpoint := f"tcp/127.0.0.1:{free_port()}") + "#retry_period_init_ms=100")
     with ExitStack() as stack:
         withdraw_an_undeclared_key(stack, node, endpoint, {})
         assert node.wait() == 70
