@@ -277,6 +277,8 @@ def test_a_refused_upload_costs_no_history_that_would_not_help(tmp_path: Path) -
         things.delete("route")
         for number in range(80):
             things.put(f"tile{number}", os.urandom(MIB))
+            # Between two measurements, a node accepts only a fifth of its spare space: see the known issues.
+            time.sleep(0.05)
         node.run("shard", "compact", "things/0")
         node.run("shard", "snapshot", "things/0")
         with pytest.raises(odgm.ReadOnly, match="does not fit"):
