@@ -161,8 +161,13 @@ async fn all_listeners_survive_a_reload_while_clients_are_connected() {
     write(dir, "odgm.yaml", &format!("{USERS}{TLS}"));
     let ports: [HeldPort; 5] = std::array::from_fn(|_| HeldPort::any());
     // zenoh itself serves the last two endpoints and must rebind them.
-    let kinds =
-        [("tcp", ""), ("tls", ""), ("quic", ""), ("tcp", "#so_sndbuf=65000"), ("quic", "?multistream=auto")];
+    let kinds = [
+        ("tcp", ""),
+        ("tls", ""),
+        ("quic", ""),
+        ("tcp", "#retry_period_init_ms=100"),
+        ("quic", "?multistream=auto"),
+    ];
     let endpoints = Vec::from_iter(
         kinds.iter().zip(&ports).map(|((protocol, _), port)| format!("{protocol}/{}", port.address())),
     );
