@@ -7,7 +7,7 @@ ODGM_TEST_CONTEXT          a kubectl context; without it, the test is skipped
 ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.5.0 by default
 ODGM_TEST_PREVIOUS_CHART   the directory of the previous chart, and
 ODGM_TEST_PREVIOUS_IMAGE   its image: if both are set, an upgrade from them is also tested
-ODGM_TEST_STEPS            which of helm, manifests, disaster and previous to run; all by default
+ODGM_TEST_STEPS            which of helm, growth, manifests, disaster and previous to run; all by default
 
 Needs `helm` and `kubectl` on the path, and `odgm` to test `kubectl port-forward`.
 """
@@ -33,7 +33,7 @@ CONTEXT = os.environ.get("ODGM_TEST_CONTEXT", "")
 IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.5.0")
 PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")
 PREVIOUS_IMAGE = os.environ.get("ODGM_TEST_PREVIOUS_IMAGE", "")
-STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests disaster previous").split()
+STEPS = os.environ.get("ODGM_TEST_STEPS", "helm growth manifests disaster previous").split()
 NODES = "app.kubernetes.io/name=odgm,statefulset.kubernetes.io/pod-name"
 # Seconds after which a retried write counts as failed.
 WRITE_TIMEOUT = 60.0
@@ -250,6 +250,36 @@ def test_helm(release: Release) -> None:
     release.under_writes("installed again on the claims", 3, lambda: None)
 
 
+def edit_the_collection(release: Release) -> None:
+    fields = "name=default", "partitions=4", "indexes[0].name=level", "indexes[0].path=/level", "limits.objects=99999"
+    done(*release.upgrade(*(f"config.collections[0].{field}" for field in fields)))
+
+    def is_applied() -> bool:
+        description = release.odgm("collection", "describe", "default")
+        return bool(description.get("indexes")) and description.get("limits", {}).get("objects") == 99999
+
+    wait_for("the index and the quota are applied", is_applied)
+
+
+def serve_without_the_first_pod(release: Release) -> None:
+    """Without its StatefulSet, the pod does not return."""
+    done(*release.kubectl("delete", "statefulset", "grid-odgm", "--cascade=orphan"))
+    done(*release.kubectl("delete", "pod", "grid-odgm-0", "--now"))
+    client = release.kubectl("exec", "client", "--", "odgm", "--timeout=30s")
+    assert release.written <= set(done(*client, "list", "default").split())
+    for number in range(20):
+        done(*client, "put", f"default/later-{number}", "x")
+    print(f"without the first pod: all {len(release.written)} writes were read", flush=True)
+
+
+def test_growth(release: Release) -> None:
+    done(*release.upgrade("replicaCount=1"), "--install")
+    release.start_client("tls" if release.access else "tcp")
+    release.under_writes("upgrade from 1 to 3", 3, lambda: done(*release.upgrade()))
+    release.under_writes("an index and a quota", 3, lambda: edit_the_collection(release))
+    serve_without_the_first_pod(release)
+
+
 def test_manifests(release: Release) -> None:
     release.apply()
     release.await_pods(3)
@@ -308,7 +338,7 @@ def main() -> None:
     if not CONTEXT:
         print("ODGM_TEST_CONTEXT is not set: the chart was not tried on a cluster")
         return
-    tests = {"helm": test_helm, "manifests": test_manifests, "disaster": test_disaster}
+    tests = {"helm": test_helm, "growth": test_growth, "manifests": test_manifests, "disaster": test_disaster}
     if PREVIOUS_CHART and PREVIOUS_IMAGE:
         tests["previous"] = test_previous
     for kind, step in itertools.product(sys.argv[1:] or ["plain", "access"], [one for one in STEPS if one in tests]):
