@@ -6,11 +6,13 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
 import odgm
 import pytest
+import zenoh
 from nodes import PROGRAM, Node, prepare_cluster, running, until
 
 MIB = 1 << 20
@@ -277,13 +279,33 @@ def test_a_refused_upload_costs_no_history_that_would_not_help(tmp_path: Path) -
         things.delete("route")
         for number in range(80):
             things.put(f"tile{number}", os.urandom(MIB))
-            # Between two measurements, a node accepts only a fifth of its spare space: see the known issues.
-            time.sleep(0.05)
         node.run("shard", "compact", "things/0")
         node.run("shard", "snapshot", "things/0")
         with pytest.raises(odgm.ReadOnly, match="does not fit"):
             things.put_file("map", noise(tmp_path / "large", 200))
         assert things.get("route", at=datetime.fromisoformat(before)) and not things.count("map/*")
+
+
+@pytest.mark.needs("root")
+def test_a_burst_is_refused_only_when_the_disk_is_full(tmp_path: Path) -> None:
+    node = single(tmp_path, capture=[{"keys": "camera/*"}])
+    node.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
+    value, block = os.urandom(MIB), zenoh.CongestionControl.BLOCK
+    with small_disk(node, 300) as disk, running([node]), odgm.connect(node.endpoint, timeout=30) as grid:
+        things = grid.collection("things")
+        until(lambda: grid.session.put("camera/first", "") or things.get("camera/first"))
+        # Together, these are twice what the node accepts between two measurements.
+        for number in range(16):
+            grid.session.put(f"camera/{number}", value, congestion_control=block)
+            grid.session.put(f"odgm/things/0/plain{number}", value, congestion_control=block)
+        grid.session.delete("odgm/things/0/plain15", congestion_control=block)
+        with ThreadPoolExecutor(24) as pool:
+            list(pool.map(lambda number: things.put(f"tile{number}", value), range(24)))
+            assert things.get("camera/15") and (things.count(), things.get("plain15")) == (1 + 16 + 15 + 24, None)
+            assert "nearly full" not in (node.directory / "log").read_text()
+            with pytest.raises(odgm.ReadOnly):
+                list(pool.map(lambda number: things.put(f"more{number}", value), range(300)))
+        assert node.is_ready() and shutil.disk_usage(disk).free > 8 * MIB
 
 
 def test_replaced_versions_give_way_and_a_hopeless_upload_sends_nothing(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ mod capture;
 mod checks;
 mod deadline;
 mod declarations;
+mod disk_allowance;
 pub mod events;
 mod files;
 mod handler;
@@ -313,7 +314,12 @@ impl<R: Runtime> ObjectShard<R> {
     pub fn adopt(&self, handoff: Handoff) -> Result<BoxFuture<'static, Result<Outcome>>> {
         let command = Command { rid: None, operation: Operation::Upkeep(Upkeep::Adopt(Box::new(handoff))) };
         self.handler.check_disk_space(&command).map_err(|refused| Error::Unavailable(refused.message))?;
-        Ok(self.state.write(command))
+        let handler = self.handler.clone();
+        Ok(Box::pin(async move {
+            let claim = handler.claim_disk_space(&command).await;
+            let _claim = claim.map_err(|refused| Error::Unavailable(refused.message))?;
+            handler.state.write(command).await
+        }))
     }
 
     /// Returns the task that stores the captured samples of `inbox` and answers gets on their keys. Cancel `stop`

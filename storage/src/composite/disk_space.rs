@@ -72,7 +72,7 @@ impl Default for DiskSpace {
 }
 
 impl DiskSpace {
-    /// Returns how many bytes of values clients may write until the next measurement.
+    /// Returns how many bytes of values clients may write until the next measurement, including those in flight.
     pub fn value_bytes(&self) -> u64 {
         match self.state {
             DiskSpaceState::Ample => self.free_bytes.saturating_sub(self.kept_bytes) / WRITE_COPIES,
@@ -132,7 +132,8 @@ impl DiskMeasurement {
         self.reported.minus(self.withheld)
     }
 
-    /// Returns the space that must be free for clients to add data.
+    /// Returns the space that must be free for clients to add data. Values in flight are no shortage: they are part of
+    /// [`DiskSpace::value_bytes`], and only delay further ones.
     pub fn kept(&self) -> Space {
         self.needed(if self.was_low { Margin::Resume } else { Margin::Client })
     }
@@ -173,7 +174,8 @@ impl DiskMeasurement {
     /// Returns how many bytes of values from other nodes may be written until the next measurement. Zero
     /// while the log is using its reserve, which it needs for purges and deletes.
     pub fn replicated_bytes(&self) -> u64 {
-        let needed = self.needed(Margin::Replication);
+        let inflight = Space::bytes(Self::space_for_values(self.inflight_bytes));
+        let needed = self.needed(Margin::Replication).plus(inflight);
         let fits = self.log == LogSpace::Ample && self.free().covers(needed);
         if fits { self.free().minus(needed).bytes / WRITE_COPIES } else { 0 }
     }
@@ -197,8 +199,7 @@ impl DiskMeasurement {
     }
 
     fn needed(&self, margin: Margin) -> Space {
-        let inflight = Space::bytes(Self::space_for_values(self.inflight_bytes));
-        margin.space().plus(self.rewrite).plus(inflight)
+        margin.space().plus(self.rewrite)
     }
 }
 

@@ -21,6 +21,8 @@ use crate::member::leadership;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The same, while nothing is written.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same, while commands wait for the next measurement.
+const BURST_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between leadership transfer attempts while the disk is nearly full.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -37,7 +39,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
     let mut pause = Duration::ZERO;
     let mut logged = DiskMeasurement::default();
     let mut refuses = false;
-    while disk.member.stop.run_until_cancelled(uptime::pause(pause)).await.is_some() {
+    while disk.member.stop.run_until_cancelled(next_measurement(disk, pause)).await.is_some() {
         let memory = disk.stores.storage.memory().measure();
         disk.member
             .shards
@@ -46,7 +48,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         gauge!("odgm_memory_collections_limit_bytes").set(memory.limit.unwrap_or_default() as f64);
         let is_idle = disk.stores.storage.is_idle() && logged.shortage().is_none() && !refuses;
         pause = if is_idle { IDLE_INTERVAL } else { CHECK_INTERVAL };
-        let (stores, inflight) = (disk.stores.clone(), disk.budget.taken_bytes());
+        let (stores, inflight) = (disk.stores.clone(), disk.budget.begin_measurement());
         let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
         // The log's health check reports the failure.
         let Ok(Ok(measured)) = measuring.await else { continue };
@@ -77,6 +79,13 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
             refuses = refuse_adds(disk, &policy);
         }
         published.send_replace(policy);
+    }
+}
+
+async fn next_measurement(disk: &LocalDisk, pause: Duration) {
+    tokio::select! {
+        () = uptime::pause(pause) => {}
+        () = disk.budget.measurement_wanted() => tokio::time::sleep(BURST_INTERVAL).await,
     }
 }
 

@@ -185,6 +185,7 @@ mod tests {
         let low = |disk| DiskMeasurement { was_low: true, ..disk };
         let log = |log| DiskMeasurement { log, ..disk(100, 1000) };
         let withheld = |withheld| DiskMeasurement { withheld, ..disk(100, 1000) };
+        let busy = |mib| DiskMeasurement { inflight_bytes: mib * MIB, ..disk(100, 1000) };
         let table = [
             (DiskMeasurement::default(), Ample, None, "crsed", Nothing),
             (disk(27, 1000), Ample, None, "crsed", Nothing),
@@ -195,13 +196,8 @@ mod tests {
             (disk(1, 1000), Full, bytes, "", Everything),
             (low(disk(33, 1000)), Short, bytes, "rsed", Everything),
             (low(disk(35, 1000)), Ample, None, "crsed", Nothing),
-            (
-                DiskMeasurement { inflight_bytes: 15 * MIB, ..disk(100, 1000) },
-                Short,
-                bytes,
-                "rsed",
-                Everything,
-            ),
+            (busy(15), Ample, None, "crsed", Nothing),
+            (busy(16), Ample, None, "csed", Nothing),
             (disk(100, 192), Ample, None, "crsed", Nothing),
             (disk(100, 191), Short, inodes, "red", DeletedRows),
             (disk(100, 159), Short, inodes, "ed", DeletedRows),

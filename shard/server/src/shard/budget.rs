@@ -1,16 +1,17 @@
 //! Resource limits of requests: per request ([`Limits`]) and across all shards of a node ([`Budget`]).
 //!
 //! A request whose bytes exceed the budget is rejected as `BUSY`; a list waits until fewer lists are
-//! streaming. When the disk is full, commands that may add data are rejected as `READ_ONLY`.
+//! streaming. Commands that may add data are paced by the free disk space, and rejected as `READ_ONLY` if it is too small.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_storage::unpoisoned::Unpoisoned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
+use super::disk_allowance::{DiskAllowance, Verdict};
 use super::held_deltas::HeldDeltas;
 use super::near::NearQueryables;
 use super::quota::Quota;
@@ -118,17 +119,13 @@ pub struct Budget {
     free_bytes: AtomicUsize,
     working: Arc<Semaphore>,
     open: Arc<Semaphore>,
-    /// Bytes of values that fit on the disk.
-    disk_bytes: AtomicU64,
-    /// Whether a command was rejected for lack of disk space.
-    lacked: AtomicBool,
-    /// The most that such a command has asked for.
-    refused_bytes: AtomicU64,
+    disk: Mutex<DiskAllowance>,
+    /// Notified when a command waits for the next measurement of the disk.
+    postponed: Notify,
+    measured: Notify,
     uploads: Mutex<UploadSpace>,
     /// Whether the history is being trimmed to free disk space.
     pub(super) trims_history: AtomicBool,
-    /// The reason reported for a rejected command.
-    full: Mutex<Arc<str>>,
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
     refusers: Mutex<(u64, u32)>,
     traffic: Traffic,
@@ -146,12 +143,11 @@ impl Budget {
             free_bytes: AtomicUsize::new(bytes),
             working: Arc::new(Semaphore::new(STREAMS)),
             open: Arc::new(Semaphore::new(OPEN_STREAMS)),
-            disk_bytes: AtomicU64::new(u64::MAX),
-            lacked: AtomicBool::new(false),
+            disk: Mutex::default(),
+            postponed: Notify::new(),
+            measured: Notify::new(),
             uploads: Mutex::default(),
-            refused_bytes: Default::default(),
             trims_history: AtomicBool::new(false),
-            full: Mutex::new("".into()),
             refusers: Mutex::default(),
             traffic: Traffic::default(),
             near: Arc::default(),
@@ -181,19 +177,27 @@ impl Budget {
         self.trims_history.store(trims, Ordering::Relaxed);
     }
 
-    /// Sets the total bytes of values that commands may add until the next call. Commands beyond that are
-    /// rejected with `full` as the reason.
+    /// Completes when a command waits for the next measurement of the disk.
+    pub async fn measurement_wanted(&self) {
+        self.postponed.notified().await;
+    }
+
+    /// Call this before the measurement that leads to [`Budget::set_room`]. Returns the bytes of the values that were
+    /// accepted and may not be written yet.
+    pub fn begin_measurement(&self) -> u64 {
+        self.disk.lock().unpoisoned().begin_measurement()
+    }
+
+    /// Sets the total bytes of values that commands may add until the next call. Further commands wait for that call.
+    /// One that is larger by itself is rejected with `full` as the reason.
     pub fn set_room(&self, bytes: u64, full: &str) {
-        let mut reason = self.full.lock().unpoisoned();
-        if **reason != *full {
-            *reason = full.into();
-        }
-        self.disk_bytes.store(bytes, Ordering::Relaxed);
+        self.disk.lock().unpoisoned().end_measurement(bytes, full);
+        self.measured.notify_waiters();
     }
 
     /// Returns whether a command was rejected for lack of disk space since the last call.
     pub fn lacked_room(&self) -> bool {
-        self.lacked.swap(false, Ordering::Relaxed)
+        std::mem::take(&mut self.disk.lock().unpoisoned().has_refused)
     }
 
     /// Returns the disk space for uploads.
@@ -203,7 +207,8 @@ impl Budget {
 
     /// Returns the sizes of the largest value and of the largest upload that were rejected since the last call.
     pub fn take_refused_bytes(&self) -> [u64; 2] {
-        [self.refused_bytes.swap(0, Ordering::Relaxed), std::mem::take(&mut self.uploads().refused)]
+        let value = std::mem::take(&mut self.disk.lock().unpoisoned().refused);
+        [value, std::mem::take(&mut self.uploads().refused)]
     }
 
     /// Returns the bytes of in-flight requests.
@@ -211,18 +216,24 @@ impl Budget {
         self.bytes.saturating_sub(self.free_bytes.load(Ordering::Relaxed)) as u64
     }
 
-    /// Claims disk space for `bytes` of values. Returns the rejection reason if there is not enough.
-    pub(crate) fn claim_disk_space(&self, bytes: u64) -> Result<(), Arc<str>> {
-        let taken = self.disk_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| match left {
-            0 => None,
-            u64::MAX => Some(u64::MAX),
-            left => left.checked_sub(bytes),
-        });
-        taken.map(drop).map_err(|_| {
-            self.lacked.store(true, Ordering::Relaxed);
-            self.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
-            self.full.lock().unpoisoned().clone()
-        })
+    /// Fails with the reason if the disk is too full for `bytes` of values.
+    pub(super) fn admit_to_disk(&self, bytes: u64) -> Result<(), Arc<str>> {
+        self.disk.lock().unpoisoned().admit(bytes)
+    }
+
+    /// Claims disk space for `bytes` of values, and waits while other commands have used the allowance. Fails as
+    /// [`Budget::admit_to_disk`].
+    pub(super) async fn claim_disk_space(&self, bytes: u64) -> Result<DiskClaim<'_>, Arc<str>> {
+        loop {
+            let measured = self.measured.notified();
+            let verdict = self.disk.lock().unpoisoned().claim(bytes);
+            match verdict {
+                Verdict::Granted => return Ok(DiskClaim { budget: self, bytes }),
+                Verdict::Refused(reason) => return Err(reason),
+                Verdict::Postponed => self.postponed.notify_one(),
+            }
+            measured.await;
+        }
     }
 
     /// Reserves budget for a request until the reservation is dropped. A request larger than the entire
@@ -251,6 +262,19 @@ impl Budget {
             _open: open.expect("the semaphore is never closed"),
             working: Some(working.expect("the semaphore is never closed")),
         }
+    }
+}
+
+/// Disk space for a command in flight.
+#[derive(Debug)]
+pub(super) struct DiskClaim<'a> {
+    budget: &'a Budget,
+    bytes: u64,
+}
+
+impl Drop for DiskClaim<'_> {
+    fn drop(&mut self) {
+        self.budget.disk.lock().unpoisoned().finish(self.bytes);
     }
 }
 
@@ -344,16 +368,22 @@ mod tests {
     #[test]
     fn growing_writes_are_limited_by_free_disk_space() {
         let budget = Budget::new(100);
-        budget.claim_disk_space(u64::MAX).unwrap();
+        let claim = |bytes| budget.claim_disk_space(bytes).now_or_never().map(|it| it.map(drop));
+        assert_eq!(claim(1 << 60), Some(Ok(())));
         budget.set_room(10, "only 10");
-        budget.claim_disk_space(7).unwrap();
-        assert!(!budget.lacked_room());
-        assert_eq!(&*budget.claim_disk_space(7).unwrap_err(), "only 10");
+        assert_eq!(claim(7), Some(Ok(())));
+        assert!(budget.measurement_wanted().now_or_never().is_none());
+        let mut waiting = Box::pin(budget.claim_disk_space(7));
+        assert!(waiting.as_mut().now_or_never().is_none() && !budget.lacked_room());
+        assert!(budget.measurement_wanted().now_or_never().is_some());
+        budget.set_room(8, "only 8");
+        assert!(waiting.now_or_never().unwrap().is_ok());
+        assert_eq!(claim(9), Some(Err("only 8".into())));
         assert!(budget.lacked_room() && !budget.lacked_room());
-        budget.claim_disk_space(3).unwrap();
-        budget.claim_disk_space(0).unwrap_err();
+        budget.set_disk_full(true);
+        assert!(claim(0).unwrap().is_err());
         budget.set_disk_full(false);
-        budget.claim_disk_space(7).unwrap();
+        assert_eq!(claim(7), Some(Ok(())));
     }
 
     #[test]

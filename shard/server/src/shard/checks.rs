@@ -7,6 +7,7 @@ use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
+use super::budget::DiskClaim;
 use super::handler::RequestHandler;
 use super::quota::{is_large_put, is_renewal};
 use super::refusal;
@@ -99,21 +100,30 @@ impl<R: Runtime> RequestHandler<R> {
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
     /// space.
     pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
-        if !command.operation.may_add() || self.limits.borrow().is_volatile {
-            return Ok(());
-        }
+        let Some(bytes) = self.disk_bytes(command) else { return Ok(()) };
         let reason = self.adds_refused.lock().unpoisoned().clone();
-        let refused = match reason {
-            Some(reason) => Err(reason),
-            None => self.budget.claim_disk_space(queue::size(command) as u64),
-        };
-        let outcome = match refused {
-            Err(reason) if !self.renews_hold(&command.operation) => {
-                Err(Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
-            }
+        let outcome = match reason.map_or_else(|| self.budget.admit_to_disk(bytes), Err) {
+            Err(reason) if !self.renews_hold(&command.operation) => Err(read_only(&reason)),
             _ => Ok(()),
         };
         self.pace_upload(&command.operation, outcome)
+    }
+
+    /// Waits until the disk can take an admitted command, behind the earlier commands of this shard. The caller must
+    /// propose it before it yields, and keep the claim until it has the outcome.
+    pub(super) async fn claim_disk_space(&self, command: &Command) -> Result<Option<DiskClaim<'_>>, Refusal> {
+        let _turn = self.order.turn_at_disk().await;
+        let Some(bytes) = self.disk_bytes(command) else { return Ok(None) };
+        match self.budget.claim_disk_space(bytes).await {
+            Ok(claim) => Ok(Some(claim)),
+            Err(_) if self.renews_hold(&command.operation) => Ok(None),
+            Err(reason) => self.pace_upload(&command.operation, Err(read_only(&reason))).map(|()| None),
+        }
+    }
+
+    fn disk_bytes(&self, command: &Command) -> Option<u64> {
+        (command.operation.may_add() && !self.limits.borrow().is_volatile)
+            .then(|| queue::size(command) as u64)
     }
 
     /// Returns whether an operation renews a lock or a claim. Their values are small.
@@ -159,4 +169,8 @@ impl<R: Runtime> RequestHandler<R> {
             _ => Ok(()),
         }
     }
+}
+
+fn read_only(reason: &str) -> Refusal {
+    Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted"))
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use odgm_shard_protocol::protocol::Refusal;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::capture::inbox::CaptureInbox;
 use crate::planted::{Bug, planted};
@@ -16,6 +16,8 @@ pub(super) struct WriteOrder {
     inbox: OnceLock<Arc<CaptureInbox>>,
     /// Held by the oldest command that waits for samples. It is granted in the order of the requests.
     turn: Mutex<()>,
+    /// The same for commands and samples that wait for disk space.
+    turn_at_disk: Mutex<()>,
     in_flight: AtomicUsize,
 }
 
@@ -35,6 +37,10 @@ impl WriteOrder {
     /// See [`CaptureInbox::admit_command`].
     pub(super) fn admit(&self, operation: &Operation) -> Result<(), Refusal> {
         self.inbox.get().filter(|inbox| inbox.is_capturing()).map_or(Ok(()), |it| it.admit_command(operation))
+    }
+
+    pub(super) async fn turn_at_disk(&self) -> MutexGuard<'_, ()> {
+        tokio::task::coop::unconstrained(self.turn_at_disk.lock()).await
     }
 
     /// Waits until an operation may be proposed, which the caller must do before it yields.

@@ -126,15 +126,20 @@ impl<R: Runtime> RequestHandler<R> {
         let arrived = R::uptime();
         self.order.admit(&command.operation)?;
         let _in_flight = self.order.enter(&command.operation).await.map_err(refusal::of)?;
+        self.write_now(command, arrived).await
+    }
+
+    /// Like [`RequestHandler::write`], ahead of the commands that wait for captured samples. `arrived` is an uptime.
+    pub(super) async fn write_now(
+        &self,
+        mut command: Command,
+        arrived: Duration,
+    ) -> Result<Outcome, Refusal> {
+        let _claim = self.claim_disk_space(&command).await?;
         // The replica checks this too, but does not know how long the command has waited here.
         if self.state.is_stale(arrived) {
             return Err(refusal::of(just_resumed()));
         }
-        self.write_now(command).await
-    }
-
-    /// Like [`RequestHandler::write`], ahead of the commands that wait for captured samples.
-    pub(super) async fn write_now(&self, mut command: Command) -> Result<Outcome, Refusal> {
         self.check_writer(&command.operation)?;
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };

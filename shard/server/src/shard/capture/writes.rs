@@ -71,7 +71,7 @@ impl<R: Runtime> RequestHandler<R> {
         let has_quota = self.limits.borrow().quota != Quota::default();
         let groups = group(samples, if has_quota { 1 } else { GROUP_SAMPLES });
         let writes: FuturesOrdered<_> =
-            groups.iter().map(|group| self.write_now(command(group, is_marked))).collect();
+            groups.iter().map(|group| self.write_now(command(group, is_marked), R::uptime())).collect();
         let mut outcomes: Vec<Result<Outcome, Refusal>> = writes.take_until(give_up).collect().await;
         outcomes.resize_with(groups.len(), || Err(Refusal::new(Code::Timeout, "the outcome is unknown")));
         let has_failures = outcomes.iter().any(Result::is_err);
@@ -81,6 +81,9 @@ impl<R: Runtime> RequestHandler<R> {
                 Ok(Outcome::Txn(done)) if is_marked => Ok(done.results.len()),
                 Ok(Outcome::Done(_) | Outcome::Txn(_)) => Ok(0),
                 Err(Refusal { code: Code::Quota, .. }) => Err(DropReason::Quota),
+                Err(Refusal { code: Code::ReadOnly, facts, .. }) if !facts.contains_key("standby") => {
+                    Err(DropReason::DiskFull)
+                }
                 Ok(_) => Err(DropReason::InvalidValue),
                 Err(_) => Err(DropReason::Unavailable),
             };
@@ -97,7 +100,7 @@ impl<R: Runtime> RequestHandler<R> {
                     for Taken { number, step, .. } in group.into_iter().rev() {
                         if reason == DropReason::Unavailable && !stored_later.contains(step.key()) {
                             written.failed.push(number);
-                        } else if reason == DropReason::Quota {
+                        } else if matches!(reason, DropReason::Quota | DropReason::DiskFull) {
                             written.rejected.push((number, reason));
                         } else {
                             written.drop(number, reason);
