@@ -228,6 +228,13 @@ def test_all_clients_read_what_was_stored_before_the_capture(node, grid, kind):
             assert [bytes(reply.ok.attachment) for reply in grid.session.get(selector)] == [b"note"]
         clients["zenoh"]("put", names[0], "later")
         assert {read(call, names[0]) for call in clients.values()} == {"later"}
+        # The samples of this key are entries of the object that has the earlier keys.
+        clients["zenoh"]("put", f"{root}/{root}", "sample")
+        expected = dict.fromkeys(names, "earlier") | {names[0]: "later", f"{root}/e": "own", f"{root}/{root}": "sample"}
+        for selector, keys in (f"{root}/**", expected), (f"{root}/b$*", names[1:2]), (f"{root}/*/*", []):
+            replies = grid.session.get(selector, consolidation=zenoh.ConsolidationMode.NONE)
+            found = [(str(reply.ok.key_expr), reply.ok.payload.to_string()) for reply in replies]
+            assert sorted(found) == sorted((key, expected[key]) for key in keys)
 
 
 def test_a_plain_get_finds_no_earlier_value_after_its_successor_has_expired(grid):

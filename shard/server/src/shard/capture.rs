@@ -25,6 +25,7 @@ mod rmw;
 mod router;
 mod sample;
 mod series;
+mod streamed;
 mod task;
 mod topic_marks;
 mod wanted;

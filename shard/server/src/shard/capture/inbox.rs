@@ -16,10 +16,11 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
 use super::deletes::RecentDeletes;
+use super::earlier::Earlier;
 use super::probes::Probes;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
-use super::wildcard::{Earlier, Wildcard};
+use super::wildcard::Wildcard;
 use super::withdrawn::Withdrawn;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;

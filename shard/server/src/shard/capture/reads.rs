@@ -1,9 +1,7 @@
 //! Gets on captured keys, answered as a zenoh storage does: one sample per key, and no reply for an absent
 //! key. An error reply means that the query is invalid or that its result is incomplete.
 
-use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use odgm_shard_protocol::model::TopicMark;
@@ -15,12 +13,11 @@ use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
 use odgm_transport::{KeyExpr, Session};
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
-use super::earlier::EarlierRead;
+use super::earlier::{EarlierGet, EarlierRead};
 use super::inbox::{CaptureInbox, Get};
 use super::wanted::{Wanted, parameter};
-use super::{answering, rmw, series};
+use super::{rmw, series};
 use crate::Error;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -29,12 +26,10 @@ use crate::replication::MaintainedBy;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
 use crate::shard::refusal;
-use crate::state::{ChangeKind, HistoryBounds, Horizon, ObjectView};
+use crate::state::{ChangeKind, HistoryBounds, ObjectView};
 
 /// Budget used by a get in addition to its selector.
 const GET_OVERHEAD_BYTES: usize = 512;
-/// Time after which a stream lets another one start.
-const SLOW_STREAM: Duration = Duration::from_secs(1);
 
 const INCOMPLETE: &str =
     "the range begins before the retained history, so samples may be missing: see events.retain";
@@ -158,7 +153,7 @@ impl<R: Runtime> RequestHandler<R> {
             found => Ok(found),
         };
         match get.key.as_ref().filter(|key| !inbox.withdrawn.contains(key)).map_or(Ok(None), current) {
-            Ok(None) => return EarlierRead::of(inbox, &get).map(|earlier| (earlier, get)),
+            Ok(None) => return Some((EarlierGet::of(inbox, &get)?.read_of(&get.keys)?, get)),
             Ok(Some(record)) if get.query.has_room(record.value.size()) => {
                 let sample = self.captured_sample(get.query.key.clone(), Some(record.value), record.time);
                 self.metrics.reads_ok(Plane::Data).increment(1);
@@ -173,71 +168,9 @@ impl<R: Runtime> RequestHandler<R> {
         None
     }
 
-    async fn stream_captured(
-        self: Arc<Self>,
-        session: &Arc<dyn Session>,
-        inbox: Arc<CaptureInbox>,
-        get: Get,
-        horizon: Option<Horizon>,
-        stop: CancellationToken,
-    ) {
-        let mut wanted = match contain(|| Wanted::parse(inbox, &get, R::wall_clock())) {
-            Ok(Ok(wanted)) => wanted,
-            Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
-        };
-        if wanted.is_for_subscriber {
-            wanted.answering = Box::pin(answering::find::<R>(session, &wanted)).await;
-        }
-        let limits = self.limits.borrow().clone();
-        let timeout = wanted.timeout.unwrap_or(limits.list_timeout);
-        let deadline = R::uptime() + timeout;
-        let Ok(mut permit) = R::timeout(limits.timeout, self.budget.stream_permit()).await else {
-            return self.refuse(Plane::Data, get.query, refusal::busy("too many lists are being streamed"));
-        };
-        let second = EarlierRead::of(&wanted.inbox, &get).filter(|_| !wanted.leaves(&wanted.keys));
-        let (this, stopped) = (self.clone(), stop.clone());
-        let mut streamed = Box::pin(R::blocking(move || {
-            let Get { query, _reservation, .. } = get;
-            let (view, replies) = (self.view(horizon), query.stream());
-            let is_over = || stop.is_cancelled() || R::uptime() > deadline;
-            let check = || if is_over() { Err(Error::Timeout(timeout)) } else { Ok(()) };
-            let is_empty = Cell::new(true);
-            let reply = |reply| {
-                is_empty.set(false);
-                replies.send(reply).is_ok()
-            };
-            let send = |view| contain(|| self.send_captured(&view, &wanted, &reply, &check))?;
-            let earlier = |view| match wanted.at {
-                Some(moment) if !wanted.leaves(&wanted.keys) => self.view_at(view, moment),
-                _ => Ok(view),
-            };
-            match view.and_then(earlier).and_then(send) {
-                Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
-                Err(refused) => {
-                    self.metrics.refused(Plane::Data.name(), refused.code.name());
-                    reply(refused.reply_to("", Uuid::new_v4));
-                }
-            }
-            second.filter(|_| is_empty.get()).map(|earlier| (earlier, replies, _reservation))
-        }));
-        let missed = match R::timeout(SLOW_STREAM, &mut streamed).await {
-            Ok(missed) => missed,
-            Err(_) => {
-                permit.mark_slow();
-                streamed.await
-            }
-        };
-        drop(permit);
-        if let Some((earlier, replies, _reservation)) = missed {
-            let reply = stopped.run_until_cancelled(Box::pin(earlier.run(&this, session))).await.flatten();
-            // An error means that the caller is gone.
-            R::blocking(move || drop(reply.map(|reply| replies.send(reply)))).await;
-        }
-    }
-
     /// Sends the samples of a series, the current values, or the retained changes in a window, preceded by the
     /// current values in it whose changes are no longer retained.
-    fn send_captured(
+    pub(super) fn send_captured(
         &self,
         view: &ObjectView,
         wanted: &Wanted,

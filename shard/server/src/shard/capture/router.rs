@@ -9,11 +9,11 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Declaration, PublisherId, Sample, Source};
 use odgm_transport::{KeyExpr, Session};
 
+use super::earlier::Earlier;
 use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};
 use super::sample::{Arrival, DropReason};
-use super::wildcard::Earlier;
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;

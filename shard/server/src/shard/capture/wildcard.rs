@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
-use odgm_transport::{KeyExpr, intersects, keyexpr};
+use odgm_shard_protocol::object::{ObjectKey, Value};
+use odgm_transport::{KeyExpr, intersects};
 
+use super::earlier::Earlier;
 use super::sample::{Arrival, HeldSample};
 use crate::Result;
 use crate::cluster::capture::Capture;
@@ -32,37 +33,6 @@ pub(super) struct Wildcard {
     pub(super) _reservation: Arc<Reservation>,
 }
 
-/// The [earlier keys](Capture::earlier_key) of one spelling of the names that a key expression matches.
-#[derive(Debug, Clone)]
-pub(super) struct Earlier {
-    collection: CollectionName,
-    captures: Vec<Arc<Capture>>,
-    /// What this spelling omits from the start of a name.
-    omitted: String,
-    pattern: String,
-}
-
-impl Earlier {
-    pub(super) fn of(collection: &CollectionName, captures: &[Arc<Capture>], keys: &str) -> Vec<Earlier> {
-        let spelled = |omitted: String| {
-            let names = KeyExpr::try_from(format!("{omitted}*/*")).ok()?;
-            intersects(&names, keyexpr::new(keys).ok()?).then(|| Earlier {
-                collection: collection.clone(),
-                captures: captures.to_vec(),
-                pattern: keys.strip_prefix(&omitted).unwrap_or("*/*").to_owned(),
-                omitted,
-            })
-        };
-        [String::new(), format!("{collection}/")].into_iter().filter_map(spelled).collect()
-    }
-
-    fn name_of(&self, key: &ObjectKey) -> Option<KeyExpr<'static>> {
-        let name = format!("{}{}/{}", self.omitted, key.object, key.entry.as_ref()?);
-        let earlier = Capture::earlier_key(&self.collection, self.captures.iter().map(Arc::as_ref), &name);
-        KeyExpr::try_from(name).ok().filter(|_| earlier.as_ref() == Some(key))
-    }
-}
-
 /// Stored keys that match, with their commit times.
 #[derive(Debug, Default)]
 pub(super) struct Page {
@@ -83,7 +53,7 @@ impl Wildcard {
     fn selection(&self) -> Selection {
         match &self.earlier {
             None => self.capture.selection(&self.keys),
-            Some(earlier) => Selection::new([earlier.pattern.split('/').collect()]),
+            Some(earlier) => earlier.selection(),
         }
     }
 
