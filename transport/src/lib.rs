@@ -30,6 +30,7 @@ pub mod settings;
 #[cfg(feature = "testing")]
 pub mod sim;
 pub mod spelling;
+mod splicing;
 pub mod stream;
 #[cfg(feature = "testing")]
 pub mod suite;

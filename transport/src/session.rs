@@ -322,6 +322,11 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
+    /// The user of that login, unless it only stands in for a certificate.
+    fn user(&self) -> Option<String> {
+        None
+    }
+
     /// Whether this is a client. Even without a login, the port to which it connects may restrict it.
     fn is_client(&self) -> bool {
         false

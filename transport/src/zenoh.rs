@@ -47,6 +47,7 @@ pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_ru
 pub(crate) use self::workarounds::time_range::parse as parse_time_range;
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
+use crate::login::CERTIFICATE_USER;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
 use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Tunnels};
@@ -56,7 +57,7 @@ use crate::session::{
 };
 use crate::timer::BoxFuture;
 use crate::unpoisoned::Unpoisoned;
-use crate::{Error, KeyExpr, Result, wire};
+use crate::{Error, KeyExpr, Result, splicing, wire};
 
 /// Reference count with a single call in flight: one for the session and one for the call.
 ///
@@ -209,7 +210,7 @@ impl ZenohSession {
         let forwards = name != "cluster";
         let dialer =
             Dialer::start(runtime.clone(), links.clone(), tunnels.clone(), opened, discovery, forwards);
-        for endpoint in options.others().filter(|endpoint| !is_dialed_by_zenoh(options, endpoint)) {
+        for endpoint in options.others().filter(|endpoint| !is_dialed_by_zenoh(&tunnels, endpoint)) {
             dialer.add(endpoint.clone()).await;
         }
         if let Some(protection) = protection {
@@ -285,7 +286,8 @@ impl ZenohSession {
     /// Links both sessions of a process whose `clients` session makes no outbound connections; `dialer`
     /// connects to the client sessions of the other processes.
     pub fn lead_both(&self, clients: &ZenohSession, dialer: Option<&ZenohSession>) {
-        self.links.lead(clients.links.clone(), Follower::Dialer);
+        let splices = splicing::is_marked(u128::from_le_bytes(clients.session.zid().to_le_bytes()));
+        self.links.lead(clients.links.clone(), if splices { Follower::Either } else { Follower::Dialer });
         if let Some(dialer) = dialer {
             self.links.lead(dialer.links.clone(), Follower::Clients);
         }
@@ -567,6 +569,12 @@ impl Session for ZenohSession {
 
     fn has_login(&self) -> bool {
         self.has_login
+    }
+
+    fn user(&self) -> Option<String> {
+        let settings = self.tunnels.options().settings();
+        let user = settings.get("transport/auth/usrpwd/user")?.as_str()?;
+        (self.has_login && user != CERTIFICATE_USER).then(|| user.to_owned())
     }
 
     fn is_client(&self) -> bool {

@@ -132,6 +132,7 @@ impl Node {
             Some(access) => access.between_nodes(config.cluster_session())?,
             None => config.cluster_session(),
         };
+        let options = if config.splices_peers() { options.marked_for_splicing() } else { options };
         let options = if is_new { options.without_waiting() } else { options };
         let nodes = ZenohSession::open(&options, "cluster")
             .await
@@ -412,7 +413,10 @@ async fn join_cluster(
     tasks.spawn(restore::watch_for_fork(host.clone(), system.raft.clone(), member.stop.clone()));
     let (node, records) = (context.clone(), system.map());
     tasks.spawn(async move {
-        node.member.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await
+        let following = async {
+            tokio::join!(port.follow_captures(records, &node.access), port.follow_departure(&node.access))
+        };
+        node.member.stop.run_until_cancelled(following).await
     });
 
     let initial = membership.initial_members.clone();

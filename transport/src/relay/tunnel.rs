@@ -108,6 +108,11 @@ impl Tunnels {
         }
     }
 
+    /// Returns the route of an endpoint, unless it has options that only zenoh would apply.
+    pub(crate) fn route(&self, remote: &str) -> Option<Route> {
+        Route::with_options(remote).filter(|route| route.options.is_none() || self.needs_tunnel(route, false))
+    }
+
     /// Returns the locator of a route, which can be dialed while the tunnel exists.
     pub(crate) fn locator(
         &self,
@@ -122,11 +127,14 @@ impl Tunnels {
         Ok((tunnel.endpoint().parse()?, Some(tunnel)))
     }
 
-    /// Between two nodes in `peer` mode, the relay of the one that accepts protects both.
+    /// Between two nodes in `peer` mode, the relay of the one that accepts protects both. A locator has no options.
     fn needs_tunnel(&self, route: &Route, is_node: bool) -> bool {
         let options = self.options();
         let is_protected = self.protection().is_some()
-            && (!is_node || options.mode == Mode::Router || route.protocol.is_encrypted())
+            && (!is_node
+                || options.mode == Mode::Router
+                || route.protocol.is_encrypted()
+                || route.options.is_some())
             && options.can_tunnel(&route.to_string());
         is_protected || Route::dialed(options, &route.to_string()).is_some()
     }

@@ -55,7 +55,7 @@ pub(super) async fn start(
     let listen = local.chain(own.into_iter().map(|endpoint| single_stream(endpoint))).collect();
     let connect = options.others().map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
     let mut config = options.to_zenoh_at(listen, connect)?;
-    let listed = options.others().filter(|endpoint| is_dialed_by_zenoh(options, endpoint));
+    let listed = options.others().filter(|endpoint| is_dialed_by_zenoh(&tunnels, endpoint));
     let listed: serde_json::Value =
         listed.map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
     config.insert_json5("connect/endpoints", &listed.to_string()).map_err(session_error)?;
@@ -82,8 +82,7 @@ pub(super) async fn start(
     // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;
     let starting = async {
-        let dials_client_ports = !options.identities.is_empty() && options.listen.is_empty();
-        if protection.is_some() || dials_client_ports {
+        if protection.is_some() || options.dials_client_ports() {
             pruning::start(&runtime, &session, links, protection.as_ref()).map_err(session_error)?;
         }
         if let Some(protection) = gossiping {

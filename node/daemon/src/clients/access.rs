@@ -1,12 +1,11 @@
 //! Access control for the client port. zenoh enforces it with its login and rules, which this module
 //! generates from the `access` section of the configuration.
 //!
-//! zenoh authenticates only inbound connections, and its rules deny everything to an unauthenticated peer. A
-//! node with access control therefore has two client sessions: one that enforces the rules and accepts
-//! clients and other nodes, and one with which the node logs in to the other nodes.
+//! zenoh authenticates only inbound connections, and its rules deny everything to an unauthenticated peer. The
+//! gateway therefore dials the other nodes in such a way that both sides accept the connection.
 //!
-//! A router would relay between those sessions, and deliver a request once per node. In router mode there is only the
-//! first, and the gateway dials the other nodes in such a way that both sides accept the connection.
+//! In peer mode, a node also has a second client session. With it, the node logs in to the nodes that its gateway
+//! cannot dial, such as those of version 0.4. A router would relay between the two, and deliver a request twice.
 
 mod aliases;
 mod captured;

@@ -3,9 +3,10 @@
 //!
 //! - The *listener* accepts clients and other nodes. It is replaced when users or roles change, and every
 //!   declaration is then repeated on its successor.
-//! - With access control in peer mode, the *dialer* logs in at the other nodes, to serve their clients too.
+//! - With access control in peer mode, the *dialer* logs in at the nodes that the listener cannot join, to serve
+//!   their clients too.
 //!
-//! When the node has to leave the client network, both are closed for good.
+//! When the node has to leave the client network, both are closed for good. Later listeners only refuse and route.
 
 mod declared;
 mod local;
@@ -26,12 +27,13 @@ use odgm_transport::session::{
     Replies, Sample, SampleHandler, SourcedHandler,
 };
 use odgm_transport::{Error, KeyExpr, Result, Session};
+use tokio::sync::Notify;
 
 use self::declared::{Declared, Kind, Redeclare, Slot};
 use self::local::{EndpointPublisher, LocalSubscribers};
 use self::queryables::{Queryable, Queryables};
 use self::refusing::RefusingSession;
-pub(crate) use self::refusing::refuse;
+pub(crate) use self::refusing::{deny_forwarding, refuse};
 
 /// The client side of a node.
 #[derive(Debug)]
@@ -49,6 +51,10 @@ pub(crate) struct ClientEndpoint {
     /// The reason why the node left the client network.
     left: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
+    /// The root whose keys the next listeners refuse, if the node has left but goes on routing.
+    refused_root: OnceLock<String>,
+    /// Notified when that is set.
+    pub(crate) began_routing: Notify,
     queryables: Queryables,
     local: Arc<LocalSubscribers>,
 }
@@ -87,6 +93,8 @@ impl ClientEndpoint {
             delegated: Mutex::default(),
             left: OnceLock::new(),
             refusing: Mutex::default(),
+            refused_root: OnceLock::new(),
+            began_routing: Notify::new(),
             queryables: Queryables::default(),
             local: Arc::default(),
         })
@@ -136,6 +144,11 @@ impl ClientEndpoint {
         self.left.get().map(String::as_str)
     }
 
+    /// Returns whether the node has left, but [routes](ClientEndpoint::leave_but_route) the keys of other applications.
+    pub(crate) fn is_only_routing(&self) -> bool {
+        self.refused_root.get().is_some()
+    }
+
     /// Sends all queryables to the connected routers again. May block on the network.
     pub(crate) fn repeat_queryables(&self) {
         if let Listener::Open(listener) = self.listener()
@@ -147,6 +160,12 @@ impl ClientEndpoint {
 
     /// Closes the listener so that it can be replaced. Returns `false` if none was open.
     pub(crate) fn pause(&self) -> bool {
+        if self.is_only_routing() {
+            let refusing = self.refusing.lock().unpoisoned().take();
+            // The session is replaced in any case.
+            let _ = refusing.map(RefusingSession::close);
+            return true;
+        }
         let Some(Listener::Open(listener)) = self.enter(Listener::Replacing) else { return false };
         if let Err(error) = self.close_sessions(Some(listener)) {
             tracing::debug!(%error, "failed to close the client session before replacing it");
@@ -159,6 +178,10 @@ impl ClientEndpoint {
     /// # Errors
     /// Fails, and closes `next`, if a declaration fails on it.
     pub(crate) fn resume(&self, next: Arc<dyn Session>) -> Result<()> {
+        if let Some((root, reason)) = self.refused_root.get().zip(self.left.get()) {
+            *self.refusing.lock().unpoisoned() = Some(RefusingSession::on(next, root, reason)?);
+            return Ok(());
+        }
         let mut declared = self.declared();
         declared.retain(|slot| slot.strong_count() > 0);
         let repeated = declared.iter().filter_map(Weak::upgrade).try_for_each(|slot| slot.declare_on(&*next));
@@ -198,6 +221,21 @@ impl ClientEndpoint {
                 tracing::error!(%error, "failed to open the session that tells clients why they are refused")
             }
         }
+    }
+
+    /// Like [`ClientEndpoint::leave`], for a router with access control. Its port opens the next listener, with the
+    /// logins and rules, so that other applications keep their router.
+    pub(crate) async fn leave_but_route(self: &Arc<Self>, root: &str, reason: String) {
+        if self.left.set(reason).is_err() {
+            return;
+        }
+        self.gateway().inspect(|gateway| gateway.detach());
+        let this = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.finish(Listener::Left)).await {
+            tracing::warn!(%error, "failed to close the client session");
+        }
+        self.refused_root.get_or_init(|| root.to_owned());
+        self.began_routing.notify_one();
     }
 
     /// Changes the state unless it is final, and returns the previous one.

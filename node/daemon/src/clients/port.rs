@@ -25,9 +25,9 @@ use self::credentials::Credentials;
 use self::endpoints::Endpoints;
 use crate::clients::access::{Access, CapturedKeys, Guard};
 use crate::clients::access_status::{AccessReport, AccessStatus};
-use crate::clients::endpoint::ClientEndpoint;
+use crate::clients::endpoint::{ClientEndpoint, deny_forwarding};
 use crate::clients::reload_schedule::ReloadSchedule;
-use crate::config::{Configuration, MemoryLimit, ReloadedAccess};
+use crate::config::{Configuration, MemoryLimit, ReloadedAccess, ZenohMode};
 use crate::process::open_files;
 
 /// Routers that connect within this time share one repetition of the queryables.
@@ -119,7 +119,7 @@ impl ClientPort {
         let problems = opener.apply(&mut endpoints, &credentials).await;
         anyhow::ensure!(problems.is_empty(), problems.join("; "));
         let opened = opener
-            .open(options, &credentials)
+            .open(options, &credentials, None)
             .await
             .context("failed to open the client session (zenoh.listen)")?;
         let dialer = opener.open_dialer(&credentials).await?;
@@ -158,10 +158,14 @@ impl ClientPort {
 
     /// Sets the client ports of other nodes to which this node connects, and reconnects whenever a connection is
     /// lost.
-    async fn set_dialed(&self, mut wanted: BTreeSet<String>) {
+    async fn set_dialed(&self, wanted: BTreeSet<String>) {
         if let Some(gateway) = self.opener.gateway_to_nodes() {
-            wanted.extend(self.opener.config.client_session().connect);
-            return self.endpoints.lock().await.dial(gateway, Remote::Node, wanted);
+            let mut all = BTreeSet::from_iter(self.opener.config.client_session().connect);
+            all.extend(wanted.iter().cloned());
+            if self.endpoint.closed().is_some() && !self.endpoint.is_only_routing() {
+                all.clear();
+            }
+            self.endpoints.lock().await.dial(gateway, Remote::Node, all);
         }
         let installed = self.installed.lock().await;
         let session = match &*installed {
@@ -236,9 +240,16 @@ impl ClientPort {
         }
     }
 
+    /// Opens the next session once the node has left the client network, if it goes on routing.
+    pub(crate) async fn follow_departure(&self, status: &AccessStatus) {
+        self.endpoint.began_routing.notified().await;
+        let (installed, opened) = &mut *self.installed.lock().await;
+        self.replace_session(opened, installed, "the served keys", status).await;
+    }
+
     /// In router mode, repeats the queryables whenever another router has connected.
     pub(crate) async fn follow_routers(self: Arc<Self>) {
-        if self.opener.config.client_session().mode != Mode::Router {
+        if !self.opener.is_router() {
             return;
         }
         loop {
@@ -326,7 +337,7 @@ impl ClientPort {
         // The connections of the old session may hold one of zenoh's own ports for some seconds.
         let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
         options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));
-        let opened = self.opener.open(options, credentials).await?;
+        let opened = self.opener.open(options, credentials, self.endpoint.closed()).await?;
         let (session, next) = (self.endpoint.clone(), opened.session.clone());
         tokio::task::spawn_blocking(move || session.resume(next)).await??;
         self.endpoint.set_locators(self.opener.attach(&opened));
@@ -341,11 +352,14 @@ impl ClientPort {
 }
 
 impl Opener {
-    /// Returns the gateway, if it dials the other nodes in place of a second session.
+    /// Returns the gateway, if it dials other nodes.
     fn gateway_to_nodes(&self) -> Option<&Gateway> {
-        self.gateway
-            .as_deref()
-            .filter(|_| self.config.access.is_some() && self.config.client_session().mode == Mode::Router)
+        let is_wanted = self.config.access.is_some() && self.is_router() || self.config.splices_peers();
+        self.gateway.as_deref().filter(|_| is_wanted)
+    }
+
+    fn is_router(&self) -> bool {
+        self.config.zenoh.mode == ZenohMode::Router
     }
 
     /// Opens and closes the endpoints with fixed roles, and returns the problems.
@@ -364,15 +378,24 @@ impl Opener {
         options
     }
 
-    async fn open(&self, mut options: SessionOptions, credentials: &Credentials) -> anyhow::Result<Opened> {
+    /// `left` is the reason why the node has left the client network, if it has.
+    async fn open(
+        &self,
+        mut options: SessionOptions,
+        credentials: &Credentials,
+        left: Option<&str>,
+    ) -> anyhow::Result<Opened> {
         let access = credentials.access.as_ref();
         let captured = self.captured.lock().unpoisoned().clone();
         let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
+        if let Some(rules) = options.config.get_mut("access_control").filter(|_| left.is_some()) {
+            deny_forwarding(rules, &self.config.cluster.root);
+        }
         let session = ZenohSession::open_behind(self.gateway.as_deref(), &options, "client").await?;
         *self.latest.lock().unpoisoned() = Arc::downgrade(&session);
         session.notify_of_routers(self.new_router.clone());
         match access {
-            Some(_) if self.gateway_to_nodes().is_none() => self.nodes.lead_both(&session, None),
+            Some(_) if !self.is_router() => self.nodes.lead_both(&session, None),
             _ => self.nodes.lead(&session),
         }
         let roles = access
@@ -383,7 +406,7 @@ impl Opener {
 
     async fn open_dialer(&self, credentials: &Credentials) -> anyhow::Result<Option<Arc<ZenohSession>>> {
         let options = credentials.access.as_ref().and_then(|access| access.dialer(&self.config));
-        let Some(mut options) = options.filter(|_| self.gateway_to_nodes().is_none()) else {
+        let Some(mut options) = options.filter(|_| !self.is_router()) else {
             return Ok(None);
         };
         options.set("id", self.nodes.dialer_id().into());

@@ -52,6 +52,11 @@ impl Configuration {
             .unwrap_or_else(|| self.has_neighbors() && odgm_transport::relay::is_available())
     }
 
+    /// Returns whether the gateway connects the client session to those of other nodes in `peer` mode.
+    pub(crate) fn splices_peers(&self) -> bool {
+        self.access.is_some() && self.client_session().can_splice_peers()
+    }
+
     /// Returns whether the client port connects to other nodes or to routers.
     pub(crate) fn has_neighbors(&self) -> bool {
         self.expects_peers() || !self.zenoh.connect.is_empty()

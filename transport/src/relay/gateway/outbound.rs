@@ -2,13 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::UnixStream;
-use zenoh_protocol::core::ZenohIdProto;
+use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 use zenoh_protocol::transport::InitAck;
 
 use super::shared::Shared;
+use crate::options::Mode;
 use crate::relay::account::Account;
 use crate::relay::backend::Backend;
 use crate::relay::connect::{Connected, connect};
@@ -17,6 +18,7 @@ use crate::relay::protection::{Format, Party};
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::Route;
 use crate::relay::splice::{self, Side, refused};
+use crate::splicing;
 use crate::unpoisoned::Unpoisoned;
 
 /// Timeout for connecting, including all handshakes.
@@ -24,6 +26,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest delay between attempts. A router computes its routes at most every 100 ms, and repeats its declarations
 /// only if a computation has seen the connection missing (zenoh, net/routing/hat/router).
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The first delay between two peers, which then doubles up to half of that.
+const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the node with the higher id waits for the other one to dial. Longer than the delay between attempts.
 const YIELD_TIME: Duration = Duration::from_millis(1_500);
 
@@ -48,6 +52,8 @@ enum Attempt {
     Opened(Connected, UnixStream, Party),
     /// The two sessions have a connection already. zenoh accepts only one.
     Redundant(ZenohIdProto),
+    /// The second session of this node [connects there](crate::splicing).
+    Unspliced(ZenohIdProto),
     /// The endpoint leads to this session.
     Own,
     /// The session has closed, or gives the endpoint no permissions.
@@ -59,6 +65,11 @@ impl Outbound {
     pub(super) async fn run(self) {
         let endpoint = self.endpoint.as_str();
         let mut logged = None;
+        let is_quick =
+            self.remote == Remote::Node && self.shared.options.read().unpoisoned().mode == Mode::Peer;
+        let (first, longest) =
+            if is_quick { (FIRST_INTERVAL, RETRY_INTERVAL / 2) } else { (RETRY_INTERVAL, RETRY_INTERVAL) };
+        let mut delay = first;
         while let Ok(backend) = self.shared.backend().await {
             let attempt = tokio::time::timeout(OPEN_TIMEOUT, Box::pin(self.attempt(&backend))).await;
             match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
@@ -68,11 +79,19 @@ impl Outbound {
                         .add(party.id, Origin { address: self.route.clone(), certificate: None });
                     tracing::info!(endpoint, remote = ?self.remote, "connected");
                     logged = None;
+                    let opened = Instant::now();
                     self.shared.copy(&backend, Some(party), remote, local, expiry).await;
+                    delay = if opened.elapsed() > RETRY_INTERVAL { first } else { delay };
                 }
                 Ok(Attempt::Redundant(id)) => {
                     while (backend.is_connected)(id) {
-                        pause().await;
+                        pause(longest).await;
+                    }
+                    delay = first;
+                }
+                Ok(Attempt::Unspliced(id)) => {
+                    while (backend.is_node)(id) {
+                        pause(longest).await;
                     }
                 }
                 Ok(Attempt::Own) => return,
@@ -84,7 +103,8 @@ impl Outbound {
                     }
                 }
             }
-            pause().await;
+            pause(delay).await;
+            delay = longest.min(2 * delay);
         }
     }
 
@@ -110,9 +130,14 @@ impl Outbound {
         if remote.ack.zid == own.zid {
             return Ok(Attempt::Own);
         }
+        let [one, other] = [own.zid, remote.ack.zid].map(|id| u128::from_le_bytes(id.to_le_bytes()));
+        if self.remote == Remote::Node && own.whatami == WhatAmI::Peer && !splicing::joins(one, other) {
+            return Ok(Attempt::Unspliced(remote.ack.zid));
+        }
         if self.remote == Remote::Node && own.zid > remote.ack.zid {
             tokio::time::sleep(YIELD_TIME).await;
         }
+        (backend.released)(remote.ack.zid).await;
         if (backend.is_connected)(remote.ack.zid) {
             return Ok(Attempt::Redundant(remote.ack.zid));
         }
@@ -148,7 +173,6 @@ impl Outbound {
 }
 
 /// The delay is random, because two sessions that dial each other at the same moment refuse each other.
-async fn pause() {
-    let jitter = Duration::from_millis(u64::from(uuid::Uuid::new_v4().as_bytes()[0]));
-    tokio::time::sleep(RETRY_INTERVAL + jitter).await;
+async fn pause(delay: Duration) {
+    tokio::time::sleep(delay + delay * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 512).await;
 }

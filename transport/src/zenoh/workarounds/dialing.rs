@@ -27,6 +27,7 @@ pub(crate) use self::discovery::Discovery;
 use super::follower::sibling;
 use super::links::{TransportGuard, number};
 use crate::relay::{Route, Tunnels};
+use crate::splicing;
 use crate::unpoisoned::Unpoisoned;
 use crate::zenoh::opening::with_idle_reactor;
 
@@ -117,7 +118,7 @@ impl Dialer {
     }
 
     pub(crate) async fn add(self: &Arc<Self>, endpoint: String) {
-        if !is_dialed_by_zenoh(self.tunnels.options(), &endpoint) {
+        if !is_dialed_by_zenoh(&self.tunnels, &endpoint) {
             let target = Target { endpoint: endpoint.clone(), ..Target::default() };
             let start = || Listed { peer: None, _task: self.spawn(self.clone().keep_connected(target)) };
             self.listed.lock().unpoisoned().entry(endpoint).or_insert_with(start);
@@ -143,7 +144,8 @@ impl Dialer {
 
     /// Returns whether each listed endpoint is connected, or leads to this process.
     pub(crate) fn is_complete(&self) -> bool {
-        let is_done = |peer| self.is_own(peer) || !self.links.links_with(peer).is_empty();
+        let is_done =
+            |peer| self.is_own(peer) || self.is_spliced(peer) || !self.links.links_with(peer).is_empty();
         self.listed.lock().unpoisoned().values().all(|listed| listed.peer.is_some_and(is_done))
     }
 
@@ -153,6 +155,11 @@ impl Dialer {
 
     fn is_own(&self, peer: u128) -> bool {
         peer == self.own() || peer == sibling(self.own())
+    }
+
+    /// Returns whether the gateway connects to this session instead.
+    fn is_spliced(&self, peer: u128) -> bool {
+        splicing::joins(self.own(), peer) && self.tunnels.options().dials_client_ports()
     }
 
     /// Starts a loop for each peer that zenoh has dialed because gossip named it.
@@ -224,7 +231,7 @@ impl Dialer {
     }
 
     async fn keep_connected(self: Arc<Self>, mut target: Target) {
-        let Some(route) = Route::parse(&target.endpoint) else { return };
+        let Some(route) = self.tunnels.route(&target.endpoint) else { return };
         let (mut peer, mut pause, mut lost) = (target.discovered, FIRST_PAUSE, Instant::now());
         loop {
             let began = Instant::now();
@@ -246,6 +253,14 @@ impl Dialer {
                 }
                 if self.is_own(number(&id)) || target.discovered.is_some() && !was_known {
                     break;
+                }
+                if self.is_spliced(number(&id)) {
+                    // The next process at this endpoint may be of an earlier version.
+                    sleep(SILENT_PAUSE).await;
+                    while self.links.leader_has(number(&id)) == Some(true) {
+                        sleep(SILENT_PAUSE).await;
+                    }
+                    continue;
                 }
                 if was_known && mode == WhatAmI::Router {
                     sleep(ROUTER_PAUSE.saturating_sub(lost.elapsed())).await;

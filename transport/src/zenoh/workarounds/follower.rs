@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use crate::splicing;
+
 /// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
 /// bit, which identifies the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub(crate) enum Follower {
     /// The session that connects to the client sessions of other processes, if the client sessions do not
     /// dial each other.
     Dialer,
+    /// The first of these for a [splicing](crate::splicing) process, and otherwise the second.
+    Either,
 }
 
 impl Follower {
@@ -22,7 +26,8 @@ impl Follower {
     pub(crate) fn of(self, leader: u128) -> u128 {
         match self {
             Follower::Clients => leader ^ 1,
-            Follower::Dialer => leader ^ 2,
+            Follower::Either if splicing::is_marked(leader) => leader ^ 1,
+            Follower::Dialer | Follower::Either => leader ^ 2,
         }
     }
 }

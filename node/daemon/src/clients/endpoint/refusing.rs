@@ -26,8 +26,20 @@ impl RefusingSession {
             options.connect.clear();
             options.set("scouting", json!({"multicast": {"enabled": false}, "gossip": {"enabled": false}}));
         }
-        options.set("access_control", deny_forwarding(root));
-        let session = ZenohSession::open(&options, "refusing").await?;
+        let mut rules = json!({
+            "enabled": true,
+            "default_permission": "allow",
+            "rules": [],
+            "subjects": [{"id": "all"}],
+            "policies": [{"rules": [], "subjects": ["all"]}],
+        });
+        deny_forwarding(&mut rules, root);
+        options.set("access_control", rules);
+        RefusingSession::on(ZenohSession::open(&options, "refusing").await?, root, reason)
+    }
+
+    /// The rules of the session must [deny forwarding](deny_forwarding).
+    pub(super) fn on(session: Arc<dyn Session>, root: &str, reason: &str) -> Result<Self> {
         let mut declared = Vec::new();
         for pattern in CLIENT_KEYS {
             let key = format!("{root}/{pattern}");
@@ -46,23 +58,21 @@ impl RefusingSession {
     }
 }
 
-/// Returns access rules that keep client requests from being forwarded to other nodes, which may still
-/// connect to this one.
-fn deny_forwarding(root: &str) -> serde_json::Value {
+/// Extends zenoh's `access_control`, so that client requests are not forwarded to other nodes, which may still connect to
+/// this one. Each policy gets the rule, because zenoh allows what any subject of a connection is allowed.
+pub(crate) fn deny_forwarding(access_control: &mut serde_json::Value, root: &str) {
     let keys: Vec<String> = CLIENT_KEYS.iter().map(|asked| format!("{root}/{asked}")).collect();
-    json!({
-        "enabled": true,
-        "default_permission": "allow",
-        "rules": [{
-            "id": "apart",
-            "permission": "deny",
-            "flows": ["egress"],
-            "messages": ["put", "delete", "query", "declare_subscriber", "declare_queryable"],
-            "key_exprs": keys,
-        }],
-        "subjects": [{"id": "all"}],
-        "policies": [{"rules": ["apart"], "subjects": ["all"]}],
-    })
+    let rule = json!({
+        "id": "apart",
+        "permission": "deny",
+        "flows": ["egress"],
+        "messages": ["put", "delete", "query", "declare_subscriber", "declare_queryable"],
+        "key_exprs": keys,
+    });
+    access_control["rules"].as_array_mut().into_iter().for_each(|rules| rules.push(rule.clone()));
+    for policy in access_control["policies"].as_array_mut().into_iter().flatten() {
+        policy["rules"].as_array_mut().into_iter().for_each(|rules| rules.push("apart".into()));
+    }
 }
 
 /// Answers a client's query with a refusal.

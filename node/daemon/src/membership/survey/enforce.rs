@@ -1,6 +1,7 @@
 //! Carries out a [`Verdict`].
 
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::options::Mode;
 use uuid::Uuid;
 
 use super::copies::Decision;
@@ -46,6 +47,9 @@ async fn leave_network(survey: &Survey, reason: String) {
     tracing::error!(reason, "disconnecting the client session from its network");
     let mut options = survey.member.config.client_session();
     if survey.member.config.access.is_some() {
+        if options.mode == Mode::Router {
+            return survey.clients.leave_but_route(&survey.member.config.cluster.root, reason).await;
+        }
         // A session that tells clients why they are rejected would have to authenticate them.
         options.listen.clear();
     }

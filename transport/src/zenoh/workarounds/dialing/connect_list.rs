@@ -4,17 +4,18 @@ use serde_json::{Value, json};
 use zenoh::internal::runtime::Runtime;
 
 use crate::endpoint;
-use crate::options::{Mode, SessionOptions};
-use crate::relay::{Route, Tunnels};
+use crate::options::Mode;
+use crate::relay::Tunnels;
 
 const ENDPOINTS: &str = "connect/endpoints";
 
-pub(crate) fn is_dialed_by_zenoh(options: &SessionOptions, endpoint: &str) -> bool {
+pub(crate) fn is_dialed_by_zenoh(tunnels: &Tunnels, endpoint: &str) -> bool {
+    let options = tunnels.options();
     options.mode == Mode::Client
         || options.connect_timeout.is_some()
         || options.settings().get("connect").is_some()
         || endpoint.starts_with("udp/")
-        || Route::parse(endpoint).is_none()
+        || tunnels.route(endpoint).is_none()
 }
 
 pub(super) fn get(runtime: &Runtime) -> Vec<String> {

@@ -1,0 +1,95 @@
+"""What passes between the clients of different nodes with logins."""
+
+from contextlib import ExitStack
+
+import pytest
+import zenoh
+from nodes import Node, prepare_cluster, running, until
+from stock import PASSWORD, await_put, configure, connect, succeeds
+
+pytestmark = pytest.mark.needs("openssl")
+COLLECTIONS = [{"name": "default", "partitions": 3}, {"name": "plant", "capture": [{"keys": "plant/*", "series": "1d"}]}]
+
+
+def heard(session, keys):
+    samples = []
+    session.declare_subscriber(keys, lambda sample: samples.append(sample.payload.to_string()))
+    return samples
+
+
+def payloads(session, selector):
+    replies = session.get(selector, consolidation=zenoh.ConsolidationMode.NONE, target=zenoh.QueryTarget.ALL)
+    return sorted(reply.ok.payload.to_string() if reply.ok else "error" for reply in replies)
+
+
+@pytest.mark.parametrize("spliced", [3, 2], ids=["spliced", "mixed"])
+def test_each_sample_event_and_reply_arrives_once_through_any_node(tmp_path, spliced):
+    nodes = prepare_cluster(tmp_path, *COLLECTIONS)
+    transport = configure(nodes, tmp_path, "peer", "tls")
+    for node in nodes:
+        node.config["access"]["users"]["guest"] = {"password": PASSWORD, "roles": ["guest"]}
+        node.config["access"]["roles"] = {"guest": [{"collections": ["default"], "allow": ["read"]}]}
+    # With this section, a node connects as one of version 0.4 does.
+    for node in nodes[spliced:]:
+        node.config["zenoh"]["config"]["connect"] = {"timeout_ms": -1}
+    as_guest = transport | {"auth": {"usrpwd": {"user": "guest", "password": PASSWORD}}}
+    with running(nodes):
+        for turn in "ab":
+            with ExitStack() as stack:
+                sessions = [stack.enter_context(connect(node.endpoint, transport=transport)) for node in nodes]
+                secret = heard(stack.enter_context(connect(nodes[0].endpoint, transport=as_guest)), "plant/*")
+                samples, events = ([heard(it, keys) for it in sessions] for keys in ("plant/*", "odgm/@ev/default/**"))
+
+                def is_joined(number, sessions=sessions, samples=samples, events=events):
+                    sessions[number].put("plant/probe", f"probe{number}")
+                    await_put(sessions[number])
+                    is_heard = number >= spliced or all(f"probe{number}" in it for it in samples[:spliced])
+                    return is_heard and all(events) and f"probe{number}" in payloads(sessions[0], "plant/probe")
+
+                for number in range(3):
+                    until(lambda number=number: is_joined(number))
+                sent = [f"{turn}{number}" for number in range(3)]
+                for session, text in zip(sessions, sent):
+                    session.put(f"plant/{turn}", text)
+                    assert succeeds(session, f"odgm/@cmd/default/*/{text}?op=put", text, 10)
+                for number, session in enumerate(sessions):
+                    series = f"plant/{turn}?_time=[..]"
+                    until(lambda it=session, series=series: len(payloads(it, series)) >= 3)
+                    assert payloads(session, series) == payloads(session, f"odgm/default/*/{turn}$*") == sent
+                    wanted = sent[:spliced] if number < spliced else [sent[number]]
+                    for received, expected in (samples[number], wanted), (events[number], sent):
+                        until(lambda received=received, expected=expected: set(expected) <= set(received))
+                        assert sorted(it for it in received if it in sent) == expected
+                assert not secret
+            if turn == "a":
+                nodes[1].kill()
+                nodes[1].__enter__()
+                until(lambda: all(node.is_ready() for node in nodes))
+
+
+def test_a_router_with_logins_goes_on_routing_when_another_cluster_takes_its_root(tmp_path):
+    site, robot = prepare_cluster(tmp_path, *COLLECTIONS), Node(tmp_path, "robot")
+    robot.config["collections"] = COLLECTIONS
+    transport = configure([*site, robot], tmp_path, "router", "tls")
+    for node in site:
+        node.config["zenoh"]["connect"] = [other.endpoint for other in [*site, robot] if other is not node]
+
+    def is_routed():
+        try:
+            with connect(robot.endpoint, transport=transport) as one, connect(robot.endpoint, transport=transport) as other:
+                samples = heard(one, "plant/*")
+                refusals = [reply.err and reply.err.payload.to_string() for reply in one.get("odgm/@cmd/default/*/a?op=put")]
+                other.put("plant/pose", "here")
+                list(other.get("odgm/default/0/a"))
+                list(one.get("odgm/default/0/a"))
+                return samples == ["here"] and len(refusals) == 1 and "cluster.root" in str(refusals[0])
+        except zenoh.ZError:
+            return False
+
+    with running(site), robot, connect(site[0].endpoint, transport=transport) as at_site:
+        until(lambda: "is not serving clients" in (robot.directory / "log").read_text())
+        until(is_routed)
+        assert not succeeds(at_site, "odgm/default/*/a") and not robot.is_ready()
+        with pytest.raises(zenoh.ZError):
+            connect(robot.endpoint, transport=transport | {"auth": {"usrpwd": {"user": "admin", "password": "wrong"}}})
+        assert robot.stop() == 0
