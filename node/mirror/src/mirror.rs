@@ -6,6 +6,7 @@ mod compare;
 mod continuity;
 mod dropped;
 mod files;
+mod in_order;
 mod options;
 mod partition;
 mod pools;

@@ -17,7 +17,7 @@ mod window;
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use self::creation_order::CreationOrder;
+pub use self::creation_order::{CreationOrder, Held};
 pub use self::feed::{Fed, Feed};
 pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;

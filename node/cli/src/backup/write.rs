@@ -13,6 +13,7 @@ use super::contents::{Header, Section, Tally};
 use super::encryption::{Envelope, Recipient};
 use super::frame::{Encoded, FrameWriter, Kind};
 use super::label::Label;
+use crate::output;
 
 /// Size in bytes at which the keys of a section are written as a frame.
 const FRAME_BYTES: usize = 1 << 20;
@@ -60,7 +61,7 @@ impl BackupWriter {
             pending: Vec::new(),
             pending_bytes: 0,
             created: Vec::new(),
-            bytes: 0,
+            is_queue: false,
         }
     }
 
@@ -107,8 +108,8 @@ pub(crate) struct SectionWriter {
     pending_bytes: usize,
     /// See [`Section::created`].
     created: Vec<u64>,
-    /// The size of all writes.
-    bytes: usize,
+    /// Whether a worker has claimed from the partition. Set it before the first key.
+    pub(crate) is_queue: bool,
 }
 
 impl SectionWriter {
@@ -119,9 +120,8 @@ impl SectionWriter {
             value.encoding = fitting_encoding(std::mem::take(&mut value.encoding));
         }
         self.section.tally.add(&write);
-        self.bytes += write.size();
         let Tally { objects, keys, .. } = self.section.tally;
-        let is_sortable = CreationOrder::fits(keys as usize, self.bytes);
+        let is_sortable = CreationOrder::applies(keys, self.is_queue);
         self.created.resize(if is_sortable { objects as usize } else { 0 }, created);
         self.pending_bytes += write.size();
         self.pending.push(write);
@@ -135,6 +135,12 @@ impl SectionWriter {
     pub(crate) fn finish(mut self, revision: u64) -> io::Result<Section> {
         self.write_pending()?;
         self.section.revision = revision;
+        let Section { collection, partition, tally, .. } = &self.section;
+        if self.is_queue && !CreationOrder::applies(tally.keys, true) {
+            output::say(&format!(
+                "{collection}/{partition} has too many keys for the backup to keep the order of its queue"
+            ));
+        }
         let created = if self.created.is_sorted() { Vec::new() } else { self.created };
         let stored = Section { created: created.into(), ..self.section.clone() };
         self.backup.write(Kind::Section, self.section.number, &serde_json::to_vec(&stored)?)?;

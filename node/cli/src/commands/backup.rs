@@ -19,9 +19,11 @@ use super::signals::Signals;
 use crate::backup::{Catalog, Destination, Header, Location, NewBackup, Section, Tally, blocking};
 use crate::output::{self, Failure, Format};
 
+/// Only the JSON output names this, for programs that must also allow for a very large queue.
+const QUEUE_ORDER: &str = "queue order";
 /// What no backup contains.
 const OMITTED: [&str; 6] =
-    ["event history", "revisions", "queue order", "lock waiters", "users", "node configuration"];
+    ["event history", "revisions", QUEUE_ORDER, "lock waiters", "users", "node configuration"];
 
 pub(super) async fn run(common: &Common, arguments: Backup) -> Result<(), Failure> {
     let (started, place, stop) = (Instant::now(), &arguments.file, CancellationToken::new());
@@ -113,7 +115,10 @@ pub(super) fn report_omissions(format: Format, header: &Header, fields: &mut Val
     (fields["omitted"], fields["left_out"]) = (json!(OMITTED), json!(header.left_out));
     fields["lost"] = json!(header.lost);
     if format == Format::Text {
-        output::say(&format!("not part of a backup: {}", OMITTED.join(", ")));
+        output::say(&format!(
+            "not part of a backup: {}",
+            Vec::from_iter(OMITTED.into_iter().filter(|it| *it != QUEUE_ORDER)).join(", ")
+        ));
         for lost in &header.lost {
             output::say(&format!("warning: the data was damaged: {lost}"));
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash;
 
-use odgm_shard_client::copy::{CreationOrder, Reader, Write};
+use odgm_shard_client::copy::{CreationOrder, Held, Reader, Write};
 use odgm_shard_client::{Found, Listed, Lister};
 use odgm_shard_protocol::model::file::Sha256;
 use odgm_shard_protocol::model::series::time_of;
@@ -54,6 +54,11 @@ impl Wanted {
             return Ok(());
         }
         Err(Side::Source.problem(Retry::Always, "the partition has a new incarnation"))
+    }
+
+    /// Returns whether a worker has claimed from the partition.
+    pub(super) fn is_queue(&self) -> bool {
+        self.reader.is_queue()
     }
 
     /// Returns whether the current page has an entry.
@@ -246,7 +251,6 @@ pub(super) struct Comparison {
     files: ManifestLast,
     /// The chunks of the last file of the source.
     used: BTreeSet<Sha256>,
-    sorts: bool,
 }
 
 impl Comparison {
@@ -258,42 +262,27 @@ impl Comparison {
             deleted: None,
             files: ManifestLast::default(),
             used: BTreeSet::new(),
-            sorts: false,
         }
     }
 
-    /// Has the writes returned in the [order of creation](CreationOrder), if all keys fit into it.
-    pub(super) fn sort_by_creation(&mut self) {
-        self.sorts = true;
+    /// Returns all writes in the [order of creation](CreationOrder). Otherwise like [`Comparison::next`].
+    pub(super) async fn sorted(&mut self, mut examined: impl FnMut(&Listed)) -> Result<Vec<Held>, Problem> {
+        let (mut order, mut created) = (CreationOrder::default(), BTreeMap::new());
+        loop {
+            let note = |listed: &Listed| {
+                created.insert(listed.key.object.clone(), listed.found.created_revision);
+                examined(listed);
+            };
+            let Some(writes) = self.next(note).await? else { return Ok(order.take()) };
+            for write in writes {
+                order.add(created.get(&write.key.object).copied().unwrap_or(0), write);
+            }
+        }
     }
 
     /// Returns the next writes, or `None` at the end. `examined` sees every key of the source. After an error,
     /// start a new comparison.
     pub(super) async fn next(
-        &mut self,
-        mut examined: impl FnMut(&Listed),
-    ) -> Result<Option<Vec<Write>>, Problem> {
-        if !std::mem::take(&mut self.sorts) {
-            return self.next_by_key(examined).await;
-        }
-        let (mut order, mut created) = (CreationOrder::default(), BTreeMap::new());
-        // A held value keeps its whole page in memory, so all keys that were read count.
-        let (mut keys, mut bytes) = (0, 0);
-        while !order.is_full() && CreationOrder::fits(keys, bytes) {
-            let note = |listed: &Listed| {
-                created.insert(listed.key.object.clone(), listed.found.created_revision);
-                (keys, bytes) = (keys + 1, bytes + listed.found.value.len());
-                examined(listed);
-            };
-            let Some(writes) = self.next_by_key(note).await? else { break };
-            for write in writes {
-                order.add(created.get(&write.key.object).copied().unwrap_or(0), write);
-            }
-        }
-        Ok(Some(order.take()))
-    }
-
-    async fn next_by_key(
         &mut self,
         mut examined: impl FnMut(&Listed),
     ) -> Result<Option<Vec<Write>>, Problem> {

@@ -24,7 +24,7 @@ use super::postponed::Postponed;
 use super::prepare::{Plan, Prepared};
 use super::repair::Repairs;
 use super::writer::Writer;
-use super::{dropped, files};
+use super::{dropped, files, in_order};
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::{Position, now_unix_ms, steady_ms, steady_ms_at};
 use crate::subset::visible;
@@ -295,16 +295,23 @@ impl<'a> Track<'a> {
             true => Present::default(),
             false => Present::of_partition(source, target, partition, Reading::Cheapest),
         };
-        let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
         // A subset is written key by key, in no order.
-        if target.subset.is_whole() && CreationOrder::fits(to_copy as usize, 0) {
-            comparison.sort_by_creation();
+        let sorts = target.subset.is_whole() && CreationOrder::applies(to_copy, wanted.is_queue());
+        if target.subset.is_whole() && wanted.is_queue() && !sorts {
+            status.note(format!(
+                "partition {partition} has too many keys for the mirror to keep the order of its queue"
+            ));
         }
+        let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
         let write = async |writer: &mut Writer<'_>| {
             let mut examined = |listed: &Listed| {
                 repairs.note_value(&listed.key, &listed.found, &mut position);
                 status.count_compared(partition);
             };
+            if sorts {
+                let held = comparison.sorted(&mut examined).await?;
+                return Box::pin(in_order::write(writer, source, held, status)).await;
+            }
             while let Some(writes) = comparison.next(&mut examined).await? {
                 status.count_writes(&writes);
                 files::write(writer, source, writes).await?;

@@ -34,6 +34,7 @@ pub struct Reader {
     viewed: Option<(String, u64)>,
     cursor: Option<String>,
     is_finished: bool,
+    is_queue: bool,
 }
 
 impl Reader {
@@ -55,7 +56,17 @@ impl Reader {
             find: None,
         };
         let (pages, pace) = (Pages::new(client.clone(), selected), Pace::up_to(MAX_KEYS));
-        Reader { pages, partition, options, pace, view: None, viewed: None, cursor: None, is_finished: false }
+        Reader {
+            pages,
+            partition,
+            options,
+            pace,
+            view: None,
+            viewed: None,
+            cursor: None,
+            is_finished: false,
+            is_queue: false,
+        }
     }
 
     /// Keeps only the ids in a range or, if the pattern names one object, those of its entries.
@@ -154,7 +165,13 @@ impl Reader {
         Ok((objects, end))
     }
 
+    /// Returns whether the pages so far say that a worker has claimed from the partition.
+    pub fn is_queue(&self) -> bool {
+        self.is_queue
+    }
+
     fn advance(&mut self, end: &End) {
+        self.is_queue |= end.queue == Some(true);
         (self.is_finished, self.cursor) = (end.next.is_none(), end.next.clone());
         (self.view, self.viewed) = (end.view.clone(), Some((end.incarnation.clone(), end.revision)));
     }

@@ -46,6 +46,9 @@ pub struct End {
     /// The view in which the next page continues, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub view: Option<String>,
+    /// In a packed list: true if a worker has claimed from the partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<bool>,
     /// The counts and the digest of the keys, if they were requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tally: Option<Box<Tally>>,
@@ -106,6 +109,7 @@ impl End {
             max: None,
             deleting: None,
             view: None,
+            queue: None,
             tally: None,
             indexed: None,
             undecodable: None,

@@ -59,6 +59,7 @@ impl<R: Runtime> RequestHandler<R> {
         let next = self.pinned_cursor(list.period.as_ref(), next);
         let mut end = End::new(shard, self.encoder.incarnation(), view.revision(), count, next);
         end.view = held.map(|id| format!("{:032x}", u128::from_be_bytes(id)));
+        end.queue = view.is_queue().map_err(refusal::of)?.then_some(true);
         // The caller may be gone.
         let _ = replies.send(Err(end.encode()));
         Ok(())

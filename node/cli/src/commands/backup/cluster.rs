@@ -145,6 +145,7 @@ async fn copy_partition(
             Ok(Some(page)) => {
                 let count = page.objects.len() as u64;
                 (revision, keys) = (page.revision, keys + count);
+                section.is_queue |= keys == count && reader.is_queue();
                 section = write(move || add(section, page.objects)).await?;
                 bar.inc(count);
             }

@@ -74,6 +74,7 @@ fn copy_node(
             let mut section = writer.section(name, partition);
             let holding = node.read(collection, partition as usize, |view| {
                 let steps = view.steps()?;
+                section.is_queue = view.is_queue()?;
                 for row in view.list(&Selection::all(), None) {
                     anyhow::ensure!(!stop.is_cancelled(), "interrupted");
                     let (key, record) = row.with_context(|| format!("failed to read {name}/{partition}"))?;

@@ -10,7 +10,7 @@ use odgm_shard_client::copy::{CreationOrder, Loader, Reader, Write};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 
 use super::target::{Target, restoring};
-use crate::backup::{Backup, Tally, blocking, now_unix_ms};
+use crate::backup::{Backup, Section, Tally, blocking, now_unix_ms};
 use crate::commands::backup::tally_of;
 use crate::commands::progress::{self, Unit};
 use crate::output::Failure;
@@ -18,7 +18,8 @@ use crate::output::Failure;
 /// Number of frames that are read ahead, and of partitions that are compared concurrently.
 const CONCURRENCY: usize = 4;
 
-/// Writes the keys of a backup.
+/// Writes the keys of a backup. An object whose value does not fit into memory while its section is sorted is first
+/// created empty, which nobody sees in a closed collection. A second pass then writes such values.
 pub(super) async fn load(
     client: &GridClient,
     backup: &Arc<Backup>,
@@ -29,26 +30,55 @@ pub(super) async fn load(
         loaders.insert(target.source.clone(), Loader::new(client, &target.name, restoring()).await?);
     }
     let bar = bar_of("restoring", backup, targets);
+    let mut sections = HashMap::<u32, OldestFirst>::new();
+    let first = |section: &Section, writes: Vec<Write>, is_last: bool| {
+        if section.created.is_empty() {
+            bar.inc(writes.len() as u64);
+            return writes;
+        }
+        let sorted = sections.entry(section.number).or_default();
+        sorted.add(writes, &section.created);
+        if !is_last {
+            return Vec::new();
+        }
+        bar.inc(sorted.whole);
+        let held = sorted.held.take().into_iter();
+        held.filter(|it| it.omitted.is_none() || it.write.key.entry.is_none()).map(|it| it.write).collect()
+    };
+    pass(backup, &mut loaders, first).await?;
+    sections.retain(|_, sorted| sorted.has_omitted);
+    if sections.is_empty() {
+        return Ok(());
+    }
+    let second = |section: &Section, mut writes: Vec<Write>, _| {
+        let Some(OldestFirst { whole, .. }) = sections.get_mut(&section.number) else { return Vec::new() };
+        let written = writes.len().min(*whole as usize);
+        *whole -= written as u64;
+        bar.inc((writes.len() - written) as u64);
+        writes.split_off(written)
+    };
+    pass(backup, &mut loaders, second).await
+}
+
+/// Reads the backup, and writes what `select` returns for each part of a section. It is told which part is the last.
+async fn pass(
+    backup: &Arc<Backup>,
+    loaders: &mut HashMap<String, Loader>,
+    mut select: impl FnMut(&Section, Vec<Write>, bool) -> Vec<Write>,
+) -> Result<(), Failure> {
     let (sender, mut frames) = tokio::sync::mpsc::channel(CONCURRENCY);
     let source = backup.clone();
     let reading = tokio::task::spawn_blocking(move || {
         source.read_keys(|section, writes| sender.blocking_send((section.clone(), writes)).is_ok())
     });
-    let mut sections = HashMap::<u32, (OwnValueLast, OldestFirst)>::new();
+    let mut sections = HashMap::<u32, OwnValueLast>::new();
     while let Some((section, writes)) = frames.recv().await {
         let Some(loader) = loaders.get_mut(&section.collection) else { continue };
-        let ((order, oldest_first), count) =
-            (sections.entry(section.number).or_default(), writes.len() as u64);
+        let order = sections.entry(section.number).or_default();
         let mut writes = order.reorder(writes);
         let is_last = order.keys == section.tally.keys;
         writes.extend(order.own.take_if(|_| is_last));
-        if !section.created.is_empty() {
-            oldest_first.add(writes, &section.created);
-            writes =
-                if is_last || oldest_first.held.is_full() { oldest_first.held.take() } else { Vec::new() };
-        }
-        loader.write(writes).await?;
-        bar.inc(count);
+        loader.write(select(&section, writes, is_last)).await?;
     }
     let read = reading.await.unwrap_or_else(|error| Err(error.into()));
     read.map_err(unreadable)?;
@@ -65,13 +95,18 @@ struct OldestFirst {
     /// The last object, and the number of objects so far.
     last: Option<ObjectId>,
     objects: usize,
+    /// The number of writes that are held with their values. They precede all others.
+    whole: u64,
+    has_omitted: bool,
 }
 
 impl OldestFirst {
     fn add(&mut self, writes: Vec<Write>, created: &[u64]) {
         for write in writes {
             self.objects += usize::from(self.last.replace(write.key.object.clone()) != self.last);
-            self.held.add(created.get(self.objects - 1).copied().unwrap_or(u64::MAX), write);
+            let is_whole = self.held.add(created.get(self.objects - 1).copied().unwrap_or(u64::MAX), write);
+            self.whole += u64::from(is_whole);
+            self.has_omitted |= !is_whole;
         }
     }
 }

@@ -24,6 +24,16 @@ const EXCERPT_BYTES: usize = 120;
 /// Number of consecutive index rows that cost about as much as reading one object.
 const ROWS_PER_READ: usize = 10;
 
+impl ObjectView {
+    /// Returns whether a worker has ever claimed from the partition.
+    ///
+    /// # Errors
+    /// Fails if the storage does.
+    pub fn is_queue(&self) -> Result<bool> {
+        Ok(Coordination::read(self.healthy()?)?.queue != Queue::Unused)
+    }
+}
+
 impl Census {
     /// Examines a partition at a log time. Each step reads at most `limit` objects. Blocks on disk I/O.
     ///
