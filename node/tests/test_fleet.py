@@ -231,3 +231,33 @@ def test_any_node_accepts_reports_and_the_next_leader_knows_them(tmp_path: Path,
         for node in nodes:
             assert listed(node, *admin) == [("r7", ["r7:0", "r7:1", "r7:2"])]
         assert len(leaders()) == 1
+
+
+def test_a_clone_with_another_login_cannot_report_for_its_sibling(tmp_path: Path) -> None:
+    site, robot, users = Node(tmp_path, "site"), Node(tmp_path, "twin"), ("r7", "r8", "admin")
+    (password := tmp_path / "password").write_text(PASSWORD)
+    site.config["collections"] = [{"name": "twins"}]
+    site.config["access"] = {
+        "users": {name: {"password": PASSWORD, "roles": ["admin" if name == "admin" else "robot"]} for name in users},
+        "roles": {"robot": [{"collections": ["twins"], "objects": ["all:"], "allow": ["read", "write", "events"]}]},
+    }
+    admin = "--user", "admin", "--password-file", str(password)
+    # The hashes of the user names.
+    as_r7, as_r8 = "@as/7f84947d3f", "@as/b3f16bfcab"
+    with running([site, robot]), connect(site, "r7") as owner, connect(site, "r8") as sibling:
+        deliver(owner, f"twins/all:/{as_r7}", lineage="1.1.a", conflicts=7)
+        assert report(sibling, f"twins/all:/{as_r7}", lineage="1.1.a") is None
+        assert report(sibling, f"twins/other:/{as_r8}") is None
+        for path in "twins/all:", f"twins/all:/{as_r8}":
+            for claim in {}, {"lineage": "1.1.a"}, {"lineage": "1.2.b", "follows": "1.1.a"}, {"lineage": "1.2.b", "follows": ""}:
+                assert report(sibling, path, **claim)
+        [own] = [it["syncs"] for it in site.run("fleet", *admin) if it["id"] == ID]
+        assert [it["conflicts"] for it in own] == [7]
+        assert report(owner, f"twins/all:/{as_r7}", lineage="1.2.c") == "CONFLICT"
+        deliver(owner, f"twins/all:/{as_r7}", lineage="1.2.c", follows="1.1.a", conflicts=8)
+        assert [it["syncs"][0]["conflicts"] for it in site.run("fleet", *admin) if it["id"] == ID] == [8]
+
+        for user, count in ("r7", 1), ("r7", 1), ("r8", 2):
+            robot.set_site(site.endpoint, user=user, password_file=str(password))
+            sync(robot)
+            assert [it["name"] for it in site.run("fleet", *admin)].count("twin") == count

@@ -148,18 +148,22 @@ def test_an_outage_of_the_target_extends_no_deadline(tmp_path: Path) -> None:
             until(lambda: (copy := target.get("lease")) and (copy.expires - deadline).total_seconds() < 3)
 
 
-def test_a_restore_and_a_standby_keep_the_order_of_a_queue(tmp_path: Path, node: Node, grid: odgm.Grid, name: str) -> None:
+@pytest.mark.parametrize("size", [40_000, 800_000], ids=["in memory", "larger"])
+def test_a_restore_and_a_standby_keep_the_order_of_a_queue(tmp_path, node, grid, name, size) -> None:
     jobs, ids = grid.create_collection(name, partitions=1), [f"job{number * 37 % 60}" for number in range(60)]
 
     def add(new):
         for key in [*new, *reversed(new)]:
-            jobs.put(key, bytes(40_000), ttl=3600 if "1" in key else None)
+            jobs.put(key, key.ljust(size), ttl=3600 if "1" in key else None)
             jobs.put(f"{key}/note", 1)
 
     def served(queue):
         queue.put("a new one", 0)
         for _ in range(len(ids) + 1):
             with queue.claim(ttl=60) as job:
+                item = queue.get(job.key)
+                assert job.key == "a new one" or item.text == job.key.ljust(size) and queue.get(f"{job.key}/note")
+                assert bool(item.expires) == ("1" in job.key)
                 yield job.key
 
     with started(spare := Node(tmp_path, "spare")) as there:
@@ -172,3 +176,17 @@ def test_a_restore_and_a_standby_keep_the_order_of_a_queue(tmp_path: Path, node:
         grid.delete_collection(name)
         node.run("restore", str(tmp_path / "backup"))
         assert list(served(there.collection(name))) == list(served(jobs)) == [*ids, "a new one"]
+
+
+def test_a_mirror_does_not_wait_for_the_lock_that_a_power_cut_has_left(tmp_path, node, grid, things) -> None:
+    robot = robot_of(tmp_path, node.endpoint, things.name)
+    robot.config["mirror"][0]["timeout"] = "5m"  # the lock lasts twice as long
+    for boot in range(2):
+        with started(robot) as onboard:
+            onboard.collection(things.name).put("r7:boot", boot)
+            assert onboard.synced(things.name, wait=DEADLINE) and contents(things) == {"r7:boot": boot}
+    lock = grid.collection("odgm-mirrors").get(f"r7@{things.name}.lock")
+    (tmp_path / "other").mkdir()
+    with started(other := robot_of(tmp_path / "other", node.endpoint, things.name)):
+        until(lambda: "holds the lock" in (other.directory / "log").read_text())
+    assert grid.collection("odgm-mirrors").get(lock.key).created_revision == lock.created_revision

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::fleet::AS_LOGIN;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::map::{FLEET_FORMAT, FLEET_OBJECT};
 use odgm_shard_server::cluster::{ClusterMap, formats, records};
@@ -165,19 +166,21 @@ impl Fleet {
         self: &Arc<Self>,
         system: &SystemShard,
         clients: &ClientEndpoint,
-    ) -> anyhow::Result<Box<dyn Declaration>> {
+    ) -> anyhow::Result<Vec<Box<dyn Declaration>>> {
         system.raft.read_barrier().await?;
         let stored = read(&system.raft.view())?;
         let register = Register::load(stored, self.member.now(), unix_ms(CoreRuntime::wall_clock()));
         *self.register.lock().unpoisoned() = Some(register);
         let plane = format!("{}/@fleet/", self.member.config.cluster.root);
-        let keys = format!("{plane}**");
+        let keys = [format!("{plane}**"), format!("{plane}**{AS_LOGIN}*")];
         let fleet = self.clone();
         let handler: QueryHandler = Arc::new(move |query: Query| match fleet.accept(&plane, &query) {
             Ok(reply) => query.respond(Ok(reply)),
             Err(refusal) => refuse(query, refusal),
         });
-        request::declare(clients, keys, false, handler).map_err(anyhow::Error::msg)
+        let declare =
+            |keys| request::declare(clients, keys, false, handler.clone()).map_err(anyhow::Error::msg);
+        keys.into_iter().map(declare).collect()
     }
 
     fn accept(&self, plane: &str, query: &Query) -> Result<Sample, Refusal> {

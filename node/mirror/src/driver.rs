@@ -38,6 +38,8 @@ pub struct Driver {
     pub interval: Duration,
     /// How long the lock outlives a process that is killed.
     pub lock_ttl: Duration,
+    /// The time between renewals of the lock, unless it is the usual one.
+    pub lock_renewal: Option<Duration>,
     /// Its standing with the local nodes.
     pub presence: Presence,
 }
@@ -86,6 +88,7 @@ impl Driver {
             self.status.wait_for(&locked);
         }
         let pending = locks.lock(&name, self.lock_ttl).holder(presence::holder());
+        let pending = pending.renew_every(self.lock_renewal.unwrap_or(self.lock_ttl / 3));
         match pending.wait(self.lock_wait()).unless(self.stop.cancelled()).await {
             Err(error) if error.code() == Some(Code::Locked) => Err(locked),
             granted => granted.at(side),

@@ -12,7 +12,7 @@ use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_state::cluster::capture::CapturedNames;
-use odgm_shard_state::cluster::program::{MARKED_LOCKS, ONE_JOURNAL};
+use odgm_shard_state::cluster::program::{MARKED_LOCKS, ONE_JOURNAL, QUIET_ROBOTS};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Declaration;
@@ -98,6 +98,11 @@ impl End {
     /// Returns whether all nodes run version 0.4 or later, for good.
     pub(crate) fn is_upgraded(&self) -> bool {
         self.identity.formats >= ONE_JOURNAL
+    }
+
+    /// Returns whether all nodes run version 0.5 or later, for good.
+    pub(crate) fn knows_quiet_robots(&self) -> bool {
+        self.identity.formats >= QUIET_ROBOTS
     }
 
     /// Describes a prefix that matches nothing, with an id that does exist if the login may read one.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use odgm_shard_client::GridClient;
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report};
+use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report, as_login};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;
 use uuid::Uuid;
@@ -120,13 +120,29 @@ impl Reporter<'_> {
         Some(String::new())
     }
 
+    /// Reports under the login if there is one. The site drops that report if only a certificate has the permission.
     async fn deliver(&self, report: &Report, timeout: Duration) -> Option<Result<(), Refusal>> {
         let End { client, subset, .. } = self.site;
         let payload = Some(serde_json::json!(report).to_string().into());
-        let call = Call { payload, ..Call::new(subset.key_under(client, "@fleet", "")?, timeout) };
-        match client.session().call(call).ok()?.next().await? {
-            Ok(_) => Some(Ok(())),
-            Err(error) => Refusal::decode(&error).map(Err),
+        let send = async |suffix: &str| {
+            let key = subset.key_under(client, "@fleet", suffix)?;
+            match client
+                .session()
+                .call(Call { payload: payload.clone(), ..Call::new(key, timeout) })
+                .ok()?
+                .next()
+                .await?
+            {
+                Ok(_) => Some(Ok(())),
+                Err(error) => Refusal::decode(&error).map(Err),
+            }
+        };
+        let Some(user) = client.session().user().filter(|_| self.site.knows_quiet_robots()) else {
+            return send("").await;
+        };
+        match send(&as_login(&user)).await {
+            None if client.roles().await.is_some() => send("").await,
+            reply => reply,
         }
     }
 

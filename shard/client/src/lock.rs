@@ -58,6 +58,7 @@ impl Collection<'_> {
                 collection: self.name.clone(),
                 key: ObjectKey { object, entry: None },
                 ttl,
+                renewal: ttl / 3,
             }),
         };
         PendingLock { target, holder: THIS_PROCESS.clone(), wait: None }
@@ -82,6 +83,16 @@ impl PendingLock {
     /// Fails with `LOCKED` if the lock is not granted within `wait`. By default there is no limit.
     pub fn wait(self, wait: Duration) -> Self {
         PendingLock { wait: Some(wait), ..self }
+    }
+
+    /// Sets the time between renewals, by default a third of the time to live, and at most two thirds. A longer one
+    /// saves traffic, but the lock then survives only a shorter outage.
+    pub fn renew_every(self, interval: Duration) -> Self {
+        let renewing = |target: Target| Target {
+            renewal: interval.max(target.ttl / 10).min(target.ttl / 3 * 2),
+            ..target
+        };
+        PendingLock { target: self.target.map(renewing), ..self }
     }
 
     /// Acquires the lock, unless `stop` completes first. Returns `None` then, after leaving the queue.
@@ -177,7 +188,7 @@ impl Contender {
     }
 
     async fn request(&self, wait: Duration) -> Result<Grant> {
-        let Target { client, collection, key, ttl } = &self.target;
+        let Target { client, collection, key, ttl, .. } = &self.target;
         let parameters = vec![
             ("op", "lock".to_owned()),
             ("ttl", duration_text(*ttl)),

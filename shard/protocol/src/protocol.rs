@@ -23,6 +23,7 @@ pub mod limits;
 pub mod pack;
 pub mod parameters;
 pub mod past;
+pub mod quiet;
 pub mod refusal;
 pub mod reply;
 pub mod request;

@@ -1,7 +1,7 @@
 //! What the site keeps of a report. A record is bounded, has no secret, and its displayed texts are single lines.
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
-use odgm_shard_protocol::protocol::fleet::{MAX_KEYS, MAX_PROBLEM_CHARS, Report};
+use odgm_shard_protocol::protocol::fleet::{AS_LOGIN, MAX_KEYS, MAX_PROBLEM_CHARS, Report};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::map::FLEET_OBJECT;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,9 @@ pub(crate) struct Record {
     /// The id that the secret alone gives, if the robot is a clone with another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) image: Option<String>,
+    /// The hash of the user that has reported it, which the access rules have verified. Empty without one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) login: String,
     pub(super) collection: String,
     /// Empty for the whole collection.
     pub(super) objects: String,
@@ -40,9 +43,11 @@ pub(crate) struct Record {
 impl Record {
     /// Parses a report on `path`, the part of its key after `@fleet/`.
     pub(super) fn parse(path: &str, payload: &[u8], received_unix_ms: u64) -> Result<Self, Refusal> {
+        let (path, login) = path.split_once(AS_LOGIN).unwrap_or((path, ""));
         let (collection, objects) =
             path.split_once('/').map_or((path, None), |(name, prefix)| (name, Some(prefix)));
         if CollectionName::parse(collection).is_err()
+            || !is_login(login)
             || objects.is_some_and(|it| ObjectId::parse(it).is_err())
         {
             let message = "the key of a report is @fleet/COLLECTION[/PREFIX], without wildcards";
@@ -63,6 +68,7 @@ impl Record {
         Ok(Record {
             robot: hash(&secret),
             image: None,
+            login: login.to_owned(),
             collection: collection.to_owned(),
             objects: objects.unwrap_or_default().to_owned(),
             received_unix_ms,
@@ -78,7 +84,8 @@ impl Record {
         (report.name, report.version) = (own.name.clone(), own.version.clone());
         (report.kind, report.direction, report.lineage) =
             (own.kind.clone(), own.direction.clone(), own.lineage.clone());
-        Record { is_silent: true, is_adopted: true, report, ..self.clone() }
+        // The robot may have another login there.
+        Record { is_silent: true, is_adopted: true, login: String::new(), report, ..self.clone() }
     }
 
     /// Checks a record of a roster, and returns what this site keeps of it.
@@ -128,7 +135,7 @@ impl Record {
                 it.extra,
             );
             (
-                start_of(&it.lineage),
+                (start_of(&it.lineage), &record.login),
                 &it.name,
                 &it.version,
                 &it.direction,
@@ -144,6 +151,10 @@ impl Record {
 /// Returns the part of a lineage that identifies one start of a node.
 pub(super) fn start_of(lineage: &str) -> &str {
     lineage.rsplit('.').next().unwrap_or_default()
+}
+
+fn is_login(text: &str) -> bool {
+    text.len() <= DIGITS && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 fn is_hash(text: &str) -> bool {

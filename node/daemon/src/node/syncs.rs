@@ -30,6 +30,8 @@ use crate::reports::mirrors::Mirror;
 /// The time between the checks of a mirror for missed changes, and the delay after a failure.
 const INTERVAL: Duration = Duration::from_secs(10);
 const LOCK_TTL: Duration = Duration::from_secs(20);
+/// The time to live of the lock of a subset's mirror, and the time between its renewals, which cross a robot's link.
+const ROBOT_LOCK: (Duration, Duration) = (Duration::from_secs(45), Duration::from_secs(30));
 /// Interval at which the status is published.
 const REPORT: Duration = Duration::from_secs(1);
 /// Time for a sync to release its lock, which otherwise expires.
@@ -131,10 +133,14 @@ impl Host<'_> {
         let mut shown = described(&options.collection, options.prefix(), &options.connect);
         let target = format!("{} at {}", options.target(), shown.peer.unwrap_or_default());
         shown.peer = Some(target.clone());
+        let is_robot = !options.prefix().is_empty();
+        // The lock lasts two request timeouts, so that one slow transfer cannot lose it.
+        let longest_transfer = (options.timeout.duration() * 2).min(Duration::from_secs(1200));
+        let lock_ttl = longest_transfer.max(if is_robot { ROBOT_LOCK.0 } else { LOCK_TTL });
         let driver = Driver {
             interval: INTERVAL,
-            // A value must cross the link within half of it.
-            lock_ttl: LOCK_TTL.max(options.timeout.duration() * 2).min(Duration::from_secs(1200)),
+            lock_ttl,
+            lock_renewal: is_robot.then(|| ROBOT_LOCK.1.max(lock_ttl / 3)),
             stop: self.stop.clone(),
             is_configured: true,
             presence: Presence::of_mirror(target),

@@ -2,8 +2,9 @@
 //! and decides whether the stored positions still apply.
 
 use odgm_shard_client::copy::Takeover;
-use odgm_shard_client::{GridClient, Identity, Lock};
+use odgm_shard_client::{ClientError, Condition, Consistency, Edit, GridClient, Identity, Lock};
 use odgm_shard_protocol::model::CollectionRole;
+use odgm_shard_protocol::protocol::Code;
 
 use super::continuity::{self, Break};
 use super::options::Options;
@@ -85,7 +86,13 @@ pub(super) async fn prepare(
     plan: &Plan<'_>,
 ) -> Result<Option<(Prepared, Lock)>, Problem> {
     // A mistake is reported without waiting for the lock. Anything may change during the wait.
-    inspect(source, target, plan).await?;
+    let earlier = inspect(source, target, plan).await?.earlier;
+    if !plan.subset.is_whole()
+        && plan.driver.is_configured
+        && earlier.is_some_and(|it| it.source.address == plan.address)
+    {
+        release_own_lock(target, plan).await.at(Side::Target)?;
+    }
     let lock = plan.driver.lock((target, Side::Target), &plan.options.positions, &plan.subset.id()).await?;
     let Some(lock) = lock else { return Ok(None) };
     let claimed = async { claim(inspect(source, target, plan).await?, &lock, plan).await };
@@ -95,6 +102,17 @@ pub(super) async fn prepare(
             release(lock).await;
             Err(problem)
         }
+    }
+}
+
+/// Releases a lock that a power cut or an outage has left. The record shows that its holder ran in this node, on this
+/// directory, and only one process can do so at a time.
+async fn release_own_lock(target: &GridClient, plan: &Plan<'_>) -> Result<(), ClientError> {
+    let (positions, lock) = (&plan.options.positions, plan.subset.key(".lock"));
+    let Some(held) = target.find(positions, &lock, Consistency::Strongest).await? else { return Ok(()) };
+    match target.edit(positions, &lock, Edit::Delete, Condition::Created(held.created_revision), None).await {
+        Err(error) if error.code() == Some(Code::Conflict) => Ok(()),
+        released => released.map(drop),
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use odgm_shard_client::{Consistency, GridClient, Put, PutCondition};
+use odgm_shard_client::{Condition, Consistency, Edit, GridClient, Put, PutCondition};
 use odgm_shard_protocol::model::Ancestor;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use serde::{Deserialize, Serialize};
@@ -116,6 +116,26 @@ impl Slot {
             self.client.put(&self.collection, &self.key, put, None).await.at(Side::Target)?.revision;
         Ok(())
     }
+
+    /// Like [`Slot::write`] for a record of which only the age, the lag and the lineage have changed.
+    async fn refresh(&mut self, record: &Record) -> Result<(), Problem> {
+        let Record { updated_unix_ms, lag_ms, changes_behind, source, .. } = record;
+        let patch = json!({
+            "updated_unix_ms": updated_unix_ms,
+            "lag_ms": lag_ms,
+            "changes_behind": changes_behind,
+            "source": {"lineage": source.lineage},
+        });
+        let (merge, condition) =
+            (Edit::Merge { patch: patch.to_string().into(), ttl: None }, Condition::Revision(self.revision));
+        self.revision = self
+            .client
+            .edit(&self.collection, &self.key, merge, condition, None)
+            .await
+            .at(Side::Target)?
+            .revision;
+        Ok(())
+    }
 }
 
 /// Stores the record of the mirror that holds the lock.
@@ -127,18 +147,21 @@ struct Stored {
     slot: Slot,
     record: Record,
     at: Instant,
+    /// Whether the target has all other fields of `record`.
+    may_refresh: bool,
 }
 
 impl Store {
     /// Writes the first record.
     pub(super) async fn claim(mut slot: Slot, record: Record) -> Result<Self, Problem> {
         slot.write(&record).await?;
-        Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now() })))
+        Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now(), may_refresh: true })))
     }
 
     /// Makes later comparisons leave the keys that only the target has.
     pub(super) async fn keep_extra(&self) {
-        self.0.lock().await.record.keeps_extra = true;
+        let mut stored = self.0.lock().await;
+        (stored.record.keeps_extra, stored.may_refresh) = (true, false);
     }
 
     /// Returns whether a position has changed, or the stored lag is older than `max_age`.
@@ -159,8 +182,14 @@ impl Store {
             positions,
             ..stored.record.clone()
         };
-        stored.slot.write(&record).await?;
-        (stored.record, stored.at) = (record, Instant::now());
+        // A merge removes a field that is null.
+        let is_idle = stored.may_refresh && record.positions == stored.record.positions && lag_ms.is_some();
+        if is_idle && source.terms.is_upgraded && record.source.lineage.is_some() {
+            stored.slot.refresh(&record).await?;
+        } else {
+            stored.slot.write(&record).await?;
+        }
+        (stored.record, stored.at, stored.may_refresh) = (record, Instant::now(), true);
         Ok(())
     }
 }

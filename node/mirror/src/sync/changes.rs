@@ -1,6 +1,6 @@
 //! Finds the keys that have changed on one side: from the history, or else from a list of the keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use odgm_shard_client::Place;
 use odgm_shard_client::copy::Follower;
@@ -18,18 +18,31 @@ pub(super) struct Poll<'a> {
     side: SyncSide,
     /// The keys that have a row, once a list has needed them.
     known: Option<BTreeSet<ObjectKey>>,
+    /// The last revisions of the partitions that are known to have no changes.
+    quiet: BTreeMap<Partition, u64>,
     /// Whether the collection turned out to have no events.
     pub(super) lacks_events: bool,
 }
 
 impl<'a> Poll<'a> {
     pub(super) fn new(pair: &'a Pair<'a>, side: SyncSide) -> Self {
-        Poll { pair, side, known: None, lacks_events: false }
+        Poll { pair, side, known: None, quiet: BTreeMap::new(), lacks_events: false }
+    }
+
+    /// Finds the partitions without changes in one request, which is much smaller than their replays.
+    pub(super) async fn ask_all(&mut self, next: &[u64]) {
+        let end = &self.pair.ends[self.side as usize];
+        if end.knows_quiet_robots() && !next.contains(&0) {
+            let (keys, incarnation) = ((&end.name, &*end.subset.pattern()), &end.identity.meta.incarnation);
+            self.quiet = end.client.quiet_partitions(keys, incarnation, next).await;
+        }
     }
 
     /// Queues the changes of a partition from a position on, and advances the position.
     pub(super) async fn partition(&mut self, partition: Partition, next: &mut u64) -> Result<(), Problem> {
-        if *next == 0 || !self.replay(partition, next).await? {
+        if let Some(revision) = self.quiet.remove(&partition) {
+            *next = revision + 1;
+        } else if *next == 0 || !self.replay(partition, next).await? {
             self.list(partition, next).await?;
         }
         self.pair.reach(self.side, partition, *next - 1);

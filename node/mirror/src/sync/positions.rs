@@ -57,9 +57,14 @@ impl<'a> Positions<'a> {
     pub(super) async fn poll(&mut self, is_selected: impl Fn(Partition) -> bool) -> Result<(), Problem> {
         let pair = self.pair;
         let began = steady_ms();
+        let is_complete = (0..pair.ends[1].partitions()).map(Partition).all(&is_selected);
+        let may_be_idle = is_complete && !self.may_lack_events && pair.queue.borrow().active() == 0;
         self.may_lack_events = self.next.iter().any(|next| next.contains(&0));
         for (side, positions) in SyncSide::BOTH.into_iter().zip(&mut self.next) {
             let mut poll = Poll::new(pair, side);
+            if side == SyncSide::Site && may_be_idle {
+                poll.ask_all(positions).await;
+            }
             for (partition, next) in (0..).map(Partition).zip(positions) {
                 if side == SyncSide::Local || is_selected(partition) {
                     poll.partition(partition, next).await?;
@@ -68,9 +73,7 @@ impl<'a> Positions<'a> {
             self.may_lack_events |= poll.lacks_events;
         }
         let mut queue = pair.queue.borrow_mut();
-        if (0..pair.ends[1].partitions()).map(Partition).all(is_selected)
-            && pair.polled.replace(Some(began)).is_none()
-        {
+        if is_complete && pair.polled.replace(Some(began)).is_none() {
             pair.status.with(ALL, |it| it.to_copy = queue.active() as u64);
             pair.wake.notify_one();
         }

@@ -1,9 +1,12 @@
 //! Reads the changes of a partition after its copy, page by page, from the history of its serving replica.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::bulk::Write;
+use odgm_shard_protocol::protocol::{PartitionChunk, Plane, quiet};
+use odgm_transport::session::Call;
 
 use super::pace::Pace;
 use crate::{ClientError, Event, GridClient, Listed, Place, Result};
@@ -98,6 +101,33 @@ impl Follower {
         let next =
             next.ok_or_else(|| ClientError::Malformed("the END of a replay has no next".to_owned()))?;
         Ok(Changes { events, next, revision: end.revision, is_deleting: end.deleting == Some(true) })
+    }
+}
+
+impl GridClient {
+    /// Returns the last revision of each partition in which no key that matches a pattern has changed from its revision in
+    /// `from` on. Makes one attempt, and omits the partitions that do not confirm it. Needs cluster format 8.
+    pub async fn quiet_partitions(
+        &self,
+        (collection, pattern): (&CollectionName, &str),
+        incarnation: &str,
+        from: &[u64],
+    ) -> BTreeMap<Partition, u64> {
+        let Ok(key) = self.options.keys.matching(Plane::Event, collection, PartitionChunk::Any, pattern)
+        else {
+            return BTreeMap::new();
+        };
+        let question = quiet::Question::encode(incarnation, from);
+        let call = Call { all: true, ..self.call(key, &[(quiet::PARAMETER, &question)]) };
+        let (Ok(mut replies), mut found) = (self.session.call(call), BTreeMap::new()) else {
+            return BTreeMap::new();
+        };
+        while found.len() < from.len()
+            && let Some(reply) = replies.next().await
+        {
+            found.extend(reply.err().as_ref().and_then(quiet::decode));
+        }
+        found
     }
 }
 

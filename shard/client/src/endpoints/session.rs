@@ -157,6 +157,10 @@ impl Session for MovingSession {
         self.current().is_ok_and(|current| current.has_login())
     }
 
+    fn user(&self) -> Option<String> {
+        self.current().ok()?.user()
+    }
+
     fn is_client(&self) -> bool {
         self.current().is_ok_and(|current| current.is_client())
     }

@@ -74,6 +74,8 @@ pub(super) struct Target {
     pub(super) collection: CollectionName,
     pub(super) key: ObjectKey,
     pub(super) ttl: Duration,
+    /// The time between two renewals.
+    pub(super) renewal: Duration,
 }
 
 /// A lock that was granted.
@@ -97,12 +99,12 @@ impl Grant {
         Lock { grant: self, held_until, lease }
     }
 
-    /// Renews the lock after each third of its time to live. Returns when it may be lost.
+    /// Renews the lock regularly. Returns when it may be lost.
     async fn renew(self, mut sent: Duration, extend: watch::Sender<Duration>) {
         loop {
             let held_until = sent + validity(self.target.ttl);
             let renewed = tokio::select! {
-                renewed = self.renew_once(sent + self.target.ttl / 3) => renewed,
+                renewed = self.renew_once(sent + self.target.renewal) => renewed,
                 () = uptime::sleep_until(held_until) => None,
             };
             match renewed {

@@ -74,6 +74,14 @@ pub fn history(incarnation: &str, origin: &str) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(format!("{incarnation}{origin}").as_bytes()))
 }
 
+/// Begins the last two chunks of the key on which a robot reports under its login.
+pub const AS_LOGIN: &str = "/@as/";
+
+/// Returns these chunks. A node with access control lets only this user query them.
+pub fn as_login(user: &str) -> String {
+    format!("{AS_LOGIN}{:010x}", xxhash_rust::xxh3::xxh3_64(user.as_bytes()) >> 24)
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

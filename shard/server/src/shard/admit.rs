@@ -8,7 +8,9 @@ use std::time::Duration;
 use odgm_shard_protocol::protocol::past::PastRequest;
 use odgm_shard_protocol::protocol::request::{self, Body};
 use odgm_shard_protocol::protocol::transfer::Transfer;
-use odgm_shard_protocol::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
+use odgm_shard_protocol::protocol::{
+    Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch, quiet,
+};
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
 use tokio::sync::oneshot;
@@ -257,11 +259,17 @@ impl<R: Runtime> RequestHandler<R> {
 
     fn replay(&self, query: &Query) -> Result<Option<Parsed>, Refusal> {
         let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
-        let Some(replay) = request::replay(keys, shard, query.key.as_str(), &query.parameters)? else {
+        let (question, parameters) = quiet::Question::split(&query.parameters, shard.partition)?;
+        let Some(replay) = request::replay(keys, shard, query.key.as_str(), &parameters)? else {
             return Ok(None);
         };
         self.check_serving()?;
         self.check_restored()?;
+        if let Some(quiet::Question { incarnation, from }) = question {
+            self.check_incarnation(Some(incarnation))?;
+            let kind = from.map(|from| ReadKind::Quiet(replay.selection, from));
+            return Ok(kind.map(|kind| Parsed::Read { kind, linearizable: true, timeout: replay.timeout }));
+        }
         self.check_incarnation(replay.incarnation)?;
         if replay.selection.is_of_previous() {
             self.check_has_past()?;

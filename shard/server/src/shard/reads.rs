@@ -163,6 +163,9 @@ impl<R: Runtime> RequestHandler<R> {
                 self.stream_list(&view, plane, &list, replies, streamed_until)
             }),
             ReadKind::Past(read) => self.answer_past(view, *read, query, (arrived, streamed_until)),
+            ReadKind::Quiet(selection, from) => {
+                self.answer_with(plane, query, |replies| self.confirm_quiet(&view, &selection, from, replies))
+            }
             ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
             ReadKind::Replay(replay) => self.answer_with(plane, query, |replies| {
                 self.stream_replay(&view, &replay, replies, streamed_until)

@@ -1,7 +1,7 @@
 //! Replays: the retained changes starting at a revision, each once and in order. They are streamed with
 //! bounded memory, either one per reply or packed.
 
-use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, ReplayRequest, pack};
+use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, ReplayRequest, pack, quiet};
 use odgm_storage::data::Direction;
 use odgm_transport::session::{ReplyStream, Sample};
 use openraft_rt::Instant as _;
@@ -10,7 +10,7 @@ use super::handler::RequestHandler;
 use super::read_ahead::{self, ReadAhead};
 use super::refusal;
 use crate::runtime::Runtime;
-use crate::state::{Change, ChangeKind, ObjectView};
+use crate::state::{Change, ChangeKind, ObjectView, Selection};
 
 /// Number of revisions between deadline checks.
 const CHECK_REVISIONS: u64 = 32;
@@ -20,6 +20,8 @@ const PACK_BYTES: usize = 64 << 10;
 const PACK_READS: usize = 4096;
 /// Size in bytes at which a page of previous values ends. The caller cannot tell their sizes from the changes.
 const PREVIOUS_BYTES: usize = 256 << 10;
+/// Maximum number of changes that are read to confirm that none is selected.
+const QUIET_READS: u64 = 100_000;
 
 /// A step of a replay: its first revision, the number of changes in its reply, and the reply.
 type Step = ((u64, u64), Option<Sample>);
@@ -81,6 +83,31 @@ impl<R: Runtime> RequestHandler<R> {
             let events = ReadAhead::new(scope, events, read_ahead::reply_bytes);
             self.send_steps(events, replay, end, replies, deadline)
         })
+    }
+
+    /// Replies only if the history shows that no selected key has changed from a revision on. The caller otherwise
+    /// requests a replay, which also reports any problem.
+    pub(super) fn confirm_quiet(
+        &self,
+        view: &ObjectView,
+        selection: &Selection,
+        from: u64,
+        replies: &ReplyStream,
+    ) -> Result<(), Refusal> {
+        let history = view.history().map_err(refusal::of)?;
+        let oldest = history.oldest.max(history.last.saturating_sub(QUIET_READS));
+        if !history.enabled || !(oldest..=history.last + 1).contains(&from) {
+            return Ok(());
+        }
+        for change in view.changes_reading(from, history.last, Direction::Forward, |_| false) {
+            if selection.contains(&change.map_err(refusal::of)?.key) {
+                return Ok(());
+            }
+        }
+        self.metrics.reads_ok(Plane::Event).increment(1);
+        // The caller may be gone.
+        let _ = replies.send(Err(quiet::answer(self.encoder.shard().partition, history.last)));
+        Ok(())
     }
 
     /// Collects the selected changes into packs. No pack exceeds the limit; beyond the limit, each change is

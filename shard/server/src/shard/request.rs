@@ -42,6 +42,8 @@ pub(super) enum ReadKind {
     List(Box<ListRead>),
     /// Retained changes.
     Replay(ReplayRequest),
+    /// Whether there is any retained change from a revision on.
+    Quiet(Selection, u64),
     /// Retained changes, newest first.
     Cache(CacheRequest),
     /// A read of one key or a list, which concerns the past.

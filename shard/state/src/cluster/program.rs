@@ -38,6 +38,9 @@ pub const NAMED_SAMPLES: u32 = 8;
 /// The first [`FORMATS`] whose records remember the [applied](super::apply) files.
 pub const APPLIED_FILES: u32 = 8;
 
+/// The first format in which a robot can ask all partitions at once for changes, and can report under its login.
+pub const QUIET_ROBOTS: u32 = 8;
+
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
 

@@ -33,6 +33,8 @@ pub(super) struct Keys {
     pub(super) recalled: Vec<String>,
     /// Keys with which it may reply. It receives no other queries.
     pub(super) replied: Vec<String>,
+    /// The keys of reports, which a user may also query under its own login.
+    pub(super) reported: Vec<String>,
 }
 
 impl Keys {
@@ -129,7 +131,8 @@ impl Keys {
         // Whoever can sync or mirror objects may report that, and may ask whether they are synced.
         if grant.allow.iter().any(|permission| matches!(permission, Permission::Read | Permission::Write)) {
             self.asked.extend(prefixes("@fleet").into_iter().chain(prefixes("@sync")));
-            self.served.extend([plane("@fleet/**"), plane("@sync/**")]);
+            self.reported.extend(prefixes("@fleet"));
+            self.served.extend([plane("@fleet/**"), plane("@fleet/**/@as/*"), plane("@sync/**")]);
         }
         if grant.allow.contains(&Permission::Write) {
             self.asked.extend(prefixes("@sync").into_iter().map(|key| key + NOTICE));
@@ -171,6 +174,7 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@admin/**",
         "@cluster/**",
         "@fleet/**",
+        "@fleet/**/@as/*",
         "@ev/**/@key",
         "@ev/**/@commit",
         "@sync/**",

@@ -16,6 +16,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_shard_protocol::protocol::fleet::as_login;
 use odgm_transport::login::CERTIFICATE_USER;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ use serde_json::{Value, json};
 use super::aliases::Classes;
 use super::captured::CapturedKeys;
 use super::keys::{self, Keys};
-use crate::config::AccessSection;
+use crate::config::{AccessSection, Grant};
 
 /// A message type, as named by zenoh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -78,14 +79,14 @@ pub(super) fn of_grant(
     captured: &CapturedKeys,
     role: &str,
     number: usize,
-    grant: &crate::config::Grant,
+    grant: &Grant,
 ) -> Vec<Rule> {
     use Flow::{Egress, Ingress};
     use Message::{
         DeclareLivelinessSubscriber, DeclareQueryable, DeclareSubscriber, Delete, LivelinessQuery,
         LivelinessToken, Put, Query, Reply,
     };
-    let Keys { asked, put, watched, seen, served, advertised, recalled, replied } =
+    let Keys { asked, put, watched, seen, served, advertised, recalled, replied, .. } =
         Keys::of(root, captured, grant);
     let parts = [
         (Ingress, vec![Query], asked.clone()),
@@ -109,6 +110,24 @@ pub(super) fn of_grant(
         keys,
     })
     .collect()
+}
+
+/// Returns the rule that lets a user, and nobody else, report robots under its login.
+fn of_reports(
+    root: &str,
+    captured: &CapturedKeys,
+    user: &str,
+    grants: impl Iterator<Item = Grant>,
+) -> Option<Rule> {
+    let reported = grants.flat_map(|grant| Keys::of(root, captured, &grant).reported);
+    let keys: Vec<String> = reported.map(|key| key + &as_login(user)).collect();
+    (!keys.is_empty()).then(|| Rule {
+        id: format!("@fleet/{user}"),
+        permission: "allow",
+        flows: vec![Flow::Ingress, Flow::Egress],
+        messages: vec![Message::Query, Message::Reply],
+        keys,
+    })
 }
 
 /// Nodes may do everything under the root and on captured keys.
@@ -185,7 +204,9 @@ pub(super) fn access_control(
     let names = nodes.iter().flat_map(|node| classes.names_of(node)).collect();
     allow("nodes".to_owned(), "usernames", names, vec![of_nodes(root, captured)]);
     for (name, user) in &options.users {
-        allow(format!("user {name}"), "usernames", classes.names_of(name), of_roles(&mut user.roles.iter()));
+        let mut own = of_roles(&mut user.roles.iter());
+        own.extend(of_reports(root, captured, name, user.roles.iter().flat_map(|role| options.grants(role))));
+        allow(format!("user {name}"), "usernames", classes.names_of(name), own);
     }
     let anonymous = vec![CERTIFICATE_USER.to_owned()];
     allow("no user".to_owned(), "usernames", anonymous, of_access_plane(root, None));
