@@ -113,7 +113,8 @@ impl GridClient {
 
     async fn collect(&self, plane: Plane, call: Call) -> Result<Collected> {
         let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
-        let (count_only, is_packed, keys) = (has("count=1"), has("pack=1"), &self.options.keys);
+        let (count_only, is_packed, keys) =
+            (has("count=1"), has("pack=1") || has("pack=all"), &self.options.keys);
         let mut replies = Exchange::start(&self.session, self.moving.as_deref(), call).await?;
         let (mut events, mut refusals, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(reply) = replies.next().await {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 
+use futures_util::future::try_join_all;
 use odgm_shard_protocol::object::{ObjectKey, Partition};
 use odgm_shard_protocol::protocol::cursor;
 use odgm_shard_protocol::protocol::end::Indexed;
@@ -16,6 +17,8 @@ const MIN_KEYS: usize = 16;
 /// The size of the pages of all partitions together.
 const HELD_BYTES: usize = 16 << 20;
 const MIN_PAGE_BYTES: usize = 4 << 10;
+/// Maximum number of pages in flight. Each may be one large value.
+const CONCURRENT_PAGES: usize = 4;
 
 type Rank = (Option<Indexed>, ObjectKey);
 
@@ -27,6 +30,8 @@ pub(super) struct Ordered {
     cursor: Option<String>,
     /// The partitions that need another page before any key can be returned, with their cursors.
     exhausted: Vec<(Partition, Option<String>)>,
+    /// The pages that have arrived for some of those.
+    fetched: VecDeque<Run>,
     /// The remaining pages, by their next keys.
     runs: BTreeMap<(Rank, Partition), Run>,
     /// The partition whose page was dropped, and is needed now.
@@ -52,6 +57,7 @@ impl Ordered {
             partitions: partitions as usize,
             cursor,
             exhausted,
+            fetched: VecDeque::new(),
             runs: BTreeMap::new(),
             due: None,
             held_bytes: 0,
@@ -65,15 +71,24 @@ impl Ordered {
     /// Returns the next keys, up to the first one that belongs to another partition. Cancel-safe.
     pub(super) async fn next_page(&mut self, pages: &Pages) -> Result<Option<Page>> {
         loop {
-            let Some((partition, cursor)) = self.exhausted.last().cloned() else {
+            let budget = HELD_BYTES.min(pages.client.buffer_bytes / 2);
+            if self.fetched.is_empty() {
+                // The fewer pages fit, the fewer may be in flight.
+                let most = if self.held_bytes > budget { 1 } else { CONCURRENT_PAGES };
+                let due = self.exhausted.iter().rev().take(most);
+                let runs =
+                    due.map(|(partition, cursor)| self.fetch(pages, *partition, cursor.as_deref(), budget));
+                self.fetched = try_join_all(runs).await?.into();
+            }
+            let Some(run) = self.fetched.pop_front() else {
                 match self.take(pages) {
                     None if !self.exhausted.is_empty() => continue,
                     page => return Ok(page),
                 }
             };
-            let budget = HELD_BYTES.min(pages.client.buffer_bytes / 2);
-            let run = self.fetch(pages, partition, cursor.as_deref(), budget).await?;
-            self.exhausted.pop();
+            let index = self.exhausted.iter().rposition(|(partition, _)| *partition == run.page.partition);
+            let (partition, cursor) =
+                self.exhausted.remove(index.expect("only exhausted partitions are fetched"));
             let bytes: usize = run.keys.iter().map(|(_, listed)| weight(listed)).sum();
             // A page has at least one value, however large.
             let is_dropped = self.due.take() != Some(partition)

@@ -9,7 +9,7 @@ use odgm_shard_protocol::model::{Aggregates, Filter, NameRange};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration_text};
 use odgm_shard_protocol::protocol::refusal::former_partition;
-use odgm_shard_protocol::protocol::{End, Plane};
+use odgm_shard_protocol::protocol::{End, Plane, pack};
 use odgm_transport::session::Call;
 
 use super::error::invalid;
@@ -180,6 +180,9 @@ impl Pages {
         // The node ends such a page after half of the timeout, so that it arrives before the deadline.
         let has = |wanted: &str| given.iter().any(|(name, _)| *name == wanted);
         let needs_timeout = (self.evaluates() || has("step") || has("last")) && !has("timeout");
+        let is_packable = !["pack", "tally", "count"].into_iter().any(has)
+            && client.formats.load(Ordering::Relaxed) >= pack::ALL_FORMATS;
+        given.extend(is_packable.then_some(pack::ALL));
         given.extend(needs_timeout.then_some(("timeout", timeout.as_str())));
         if let Some(Find { index, eq, ge, lt }) = find {
             given.push(("index", index));

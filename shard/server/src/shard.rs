@@ -38,6 +38,7 @@ mod refusal;
 mod replay;
 mod request;
 mod retention;
+mod rows;
 mod series;
 mod series_keys;
 mod serving;

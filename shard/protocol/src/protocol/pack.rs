@@ -6,6 +6,8 @@
 //! where `key` is `{object}[/{entry}]`. The data common to all changes (the partition's key, its clock and
 //! the incarnation) is carried by the reply itself, as in any other reply.
 
+use std::borrow::Cow;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::serialized::{LENGTH_BYTES, Rest, put_length, put_sequence};
@@ -14,9 +16,22 @@ use crate::object::{ObjectKey, Value};
 
 /// The encoding of a pack.
 pub const ENCODING: &str = "zenoh/serialized";
+/// The parameter that has any list sent in packs. Unlike `pack=1`, it changes neither the keys nor the pages.
+pub const ALL: (&str, &str) = ("pack", "all");
+/// The cluster format from which all nodes accept that.
+pub const ALL_FORMATS: u32 = 8;
 const FORMAT: u8 = 1;
 /// Minimum encoded size of a change: its numbers, `deleted`, and four lengths.
 const MIN_CHANGE_BYTES: usize = 5 * 8 + 1 + 4;
+
+/// Returns whether the parameters have [`ALL`], and the others.
+pub fn split_all(parameters: &str) -> (bool, Cow<'_, str>) {
+    let is_all = |pair: &&str| pair.split_once('=') == Some(ALL);
+    match parameters.split(';').any(|pair| is_all(&pair)) {
+        true => (true, Vec::from_iter(parameters.split(';').filter(|pair| !is_all(pair))).join(";").into()),
+        false => (false, parameters.into()),
+    }
+}
 
 /// Returns an upper bound on the encoded size of a change in a pack.
 pub fn weight(change: &Change) -> usize {

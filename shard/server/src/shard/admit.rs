@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::protocol::past::PastRequest;
+use odgm_shard_protocol::protocol::past::{PastRequest, Question};
 use odgm_shard_protocol::protocol::request::{self, Body};
 use odgm_shard_protocol::protocol::transfer::Transfer;
 use odgm_shard_protocol::protocol::{
-    Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch, quiet,
+    Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch, pack, quiet,
 };
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
@@ -191,6 +191,7 @@ impl<R: Runtime> RequestHandler<R> {
         let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
         let (transfer, parameters) = Transfer::split(&query.parameters)?;
         let (past, parameters) = PastRequest::split(parameters)?;
+        let (in_packs, parameters) = pack::split_all(&parameters);
         let request = request::read(keys, plane, shard, query.key.as_str(), &parameters)?;
         let Some(ReadRequest { query: asked, parameters }) = request else { return Ok(None) };
         self.check_role(plane)?;
@@ -207,6 +208,15 @@ impl<R: Runtime> RequestHandler<R> {
         let local = plane == Plane::Near || parameters.consistency == Some(Consistency::Local);
         let timeout = parameters.timeout;
         let mut kind = read_kind(asked, parameters);
+        match &mut kind {
+            _ if !in_packs => {}
+            ReadKind::List(list)
+                if !list.packed && past.as_ref().is_none_or(|it| matches!(it.question, Question::At(_))) =>
+            {
+                list.in_packs = true
+            }
+            _ => return Err(Refusal::parameter("pack=all needs a list, and no pack=1, undo or undoable")),
+        }
         if let Some(past) = past {
             self.check_has_past()?;
             kind = kind.of_past(past, plane)?;

@@ -6,14 +6,15 @@ use odgm_shard_protocol::protocol::refusal::not_found;
 use odgm_shard_protocol::protocol::request::KEY_BYTES;
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor};
 use odgm_storage::data::index::IndexValue;
-use odgm_transport::session::{ReplyStream, Sample};
+use odgm_transport::session::ReplyStream;
 use openraft_rt::Instant as _;
 use uuid::Uuid;
 
 use super::handler::RequestHandler;
-use super::read_ahead::{self, ReadAhead};
+use super::read_ahead::ReadAhead;
 use super::refusal;
 use super::request::ListRead;
+use super::rows::{Row, RowSender};
 use crate::ros::Mismatch;
 use crate::runtime::Runtime;
 use crate::state::series::SampleReader;
@@ -25,8 +26,8 @@ type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, Objec
 /// The position of a row in the list: its index value, if any, and its key.
 type RowPosition = (Option<IndexValue>, ObjectKey);
 
-/// An examined row: its position, its numbers if it matches the filter, and its reply if it has one.
-type Examined = ((RowPosition, Result<Option<Terms>, Mismatch>), Option<Sample>);
+/// An examined row: its position, its numbers if it matches the filter, and what is sent of it.
+type Examined = ((RowPosition, Result<Option<Terms>, Mismatch>), Option<Row>);
 
 /// What the END record says about a page.
 #[derive(Default)]
@@ -148,24 +149,29 @@ impl<R: Runtime> RequestHandler<R> {
                 None => Ok(evaluator.evaluate(&record.value)),
             };
             let is_sent = matches!(terms, Ok(Some(_))) && !list.count_only;
-            let sample = is_sent.then(|| self.record_reply(plane, &key, record, list.keys_only));
-            Ok((((value, key), terms), sample))
+            let row = is_sent.then(|| self.row(plane, &key, record, list));
+            Ok((((value, key), terms), row))
         });
         // Parsing stays on one thread, which checks the deadline after each value and leaves the other
-        // processors to writes.
-        if list.evaluates() {
-            return self.send_rows(rows, list, replies, deadline);
-        }
-        std::thread::scope(|scope| {
-            self.send_rows(ReadAhead::new(scope, rows, read_ahead::reply_bytes), list, replies, deadline)
-        })
+        // processors to writes. Packs leave too little work for a second thread.
+        let mut sender = RowSender::new(&self.encoder, plane, replies);
+        let page = if list.evaluates() || list.in_packs {
+            self.send_rows(rows, list, &mut sender, deadline)
+        } else {
+            let size_of =
+                |row: &crate::Result<Examined>| row.iter().flat_map(|(_, row)| row).map(Row::size).sum();
+            std::thread::scope(|scope| {
+                self.send_rows(ReadAhead::new(scope, rows, size_of), list, &mut sender, deadline)
+            })
+        };
+        Ok(page?.filter(|_| sender.flush()))
     }
 
     fn send_rows(
         &self,
         rows: impl Iterator<Item = crate::Result<Examined>>,
         list: &ListRead,
-        replies: &ReplyStream,
+        sender: &mut RowSender<'_>,
         deadline: R::Instant,
     ) -> Result<Option<Summary>, Refusal> {
         // A caller that pages gets a cursor in time, however few keys match.
@@ -175,13 +181,13 @@ impl<R: Runtime> RequestHandler<R> {
         let (mut page, mut last) = (Summary::default(), None);
         let mut bytes = 0;
         for row in rows {
-            let ((position, terms), sample) = row.map_err(refusal::of)?;
+            let ((position, terms), row) = row.map_err(refusal::of)?;
             let (is_undecodable, terms) = (terms.is_err(), terms.unwrap_or_default());
             let now = R::Instant::now();
             // After a full page, the search for another match decides whether the END record has a cursor.
             let is_full =
                 list.limit.is_some_and(|limit| page.count >= limit) && (terms.is_some() || !list.end);
-            bytes += sample.as_ref().map_or(0, |sample| (sample.size() + KEY_BYTES) as u64);
+            bytes += row.as_ref().map_or(0, |row| (row.size() + KEY_BYTES) as u64);
             let is_too_large = page.count > 0 && list.selection.page_bytes().is_some_and(|most| bytes > most);
             if is_full || is_too_large || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
                 return Ok(Some(Summary { next: last, ..page }));
@@ -192,9 +198,7 @@ impl<R: Runtime> RequestHandler<R> {
             if now > deadline {
                 return Err(Refusal::new(Code::Timeout, "list timed out"));
             }
-            if let Some(sample) = sample
-                && replies.send(Ok(sample)).is_err()
-            {
+            if row.is_some_and(|row| !sender.send(row)) {
                 return Ok(None);
             }
             if let Some(terms) = terms {

@@ -12,11 +12,10 @@ use super::handler::RequestHandler;
 use super::held_views::MAX_VIEWS;
 use super::refusal;
 use super::request::ListRead;
+use super::rows::{PACK_BYTES, put_of};
 use crate::runtime::Runtime;
-use crate::state::{Change, ChangeKind, ObjectView, Record};
+use crate::state::{ObjectView, Record};
 
-/// Size in bytes at which a pack is sent.
-const PACK_BYTES: usize = 60 << 10;
 /// Size in bytes at which a page ends.
 const PAGE_BYTES: usize = 4 << 20;
 
@@ -105,19 +104,5 @@ impl<R: Runtime> RequestHandler<R> {
                 return Ok((count, rows.peek().map(|_| last)));
             }
         }
-    }
-}
-
-fn put_of(key: ObjectKey, record: Record) -> Change {
-    let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
-    Change {
-        key,
-        revision,
-        created_revision,
-        version,
-        expires_unix_ms,
-        time,
-        kind: ChangeKind::Put(value),
-        origin: Default::default(),
     }
 }

@@ -99,8 +99,10 @@ pub(super) struct ListRead {
     pub(super) aggregates: Aggregates,
     /// Maximum number of keys in a page.
     pub(super) limit: Option<u64>,
-    /// Whether the keys are sent in packs.
+    /// Whether it is a page of a bulk copy.
     pub(super) packed: bool,
+    /// Whether the rows of another list are sent in packs.
+    pub(super) in_packs: bool,
     /// Whether to send only the END record, with a tally of the keys.
     pub(super) tally: bool,
     /// The held view of a packed list.
@@ -156,6 +158,7 @@ pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKin
         aggregates,
         limit,
         packed,
+        in_packs: false,
         tally,
         view,
         period: None,
