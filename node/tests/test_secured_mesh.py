@@ -1,11 +1,11 @@
-"""What passes between the clients of different nodes with logins."""
+"""The samples, events and replies that pass between nodes and their clients, mostly with logins."""
 
 from contextlib import ExitStack
 
 import pytest
 import zenoh
-from nodes import Node, prepare_cluster, running, until
-from stock import PASSWORD, await_put, configure, connect, succeeds
+from nodes import DEADLINE, Node, prepare_cluster, running, until
+from stock import PASSWORD, SETUPS, await_put, configure, connect, let_first_serve, succeeds
 
 pytestmark = pytest.mark.needs("openssl")
 COLLECTIONS = [{"name": "default", "partitions": 3}, {"name": "plant", "capture": [{"keys": "plant/*", "series": "1d"}]}]
@@ -93,3 +93,26 @@ def test_a_router_with_logins_goes_on_routing_when_another_cluster_takes_its_roo
         with pytest.raises(zenoh.ZError):
             connect(robot.endpoint, transport=transport | {"auth": {"usrpwd": {"user": "admin", "password": "wrong"}}})
         assert robot.stop() == 0
+
+
+@pytest.mark.parametrize("setup", SETUPS, ids="-".join)
+def test_a_new_subscriber_gets_the_event_of_its_next_write(tmp_path, setup):
+    """A node publishes only the events that its index of subscriptions selects."""
+    nodes = prepare_cluster(tmp_path, {"name": "default", "partitions": 1})
+    transport = configure(nodes, tmp_path, *setup)
+    patterns = ["0/{}", "*/{}", "*/{}$*/**", "**/{}", "0/$*{}", "*/{}/@key", "0/{}/**/@commit"]
+    with running(nodes), ExitStack() as stack:
+        with connect(nodes[0].endpoint, transport=transport) as session:
+            let_first_serve(session)
+        # In `router` mode, other nodes learn of a subscription only after their next computation of routes.
+        for number, node in enumerate(nodes[:1] if setup[0] == "router" else nodes):
+            session = stack.enter_context(connect(node.endpoint, transport=transport))
+            await_put(session)
+            declared = session.declare_keyexpr("odgm/@ev/default")
+            for turn, pattern in enumerate(patterns * 3):
+                name, events = f"k{number}-{turn}", []
+                keys = declared.join(pattern.format(name)) if turn % 2 else f"odgm/@ev/default/{pattern.format(name)}"
+                with session.declare_subscriber(keys, events.append):
+                    session.declare_subscriber(keys, lambda _: None).undeclare()
+                    assert succeeds(session, f"odgm/@cmd/default/0/{name}?op=put", "value", DEADLINE)
+                    until(lambda events=events: events)

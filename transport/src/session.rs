@@ -244,6 +244,11 @@ pub trait Publisher: Send + Sync + Debug {
     /// Returns whether another session subscribes, or recently subscribed, to a matching key. If `false`,
     /// publishing can be skipped.
     fn has_subscribers(&self) -> bool;
+
+    /// Returns `false` if no other session subscribes to this one of its keys. Cheap enough to ask for each sample.
+    fn may_be_wanted(&self, _key: &KeyExpr<'_>) -> bool {
+        true
+    }
 }
 
 /// A session.

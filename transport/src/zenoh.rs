@@ -510,7 +510,8 @@ impl Session for ZenohSession {
             .allowed_destination(Locality::Remote)
             .wait()
             .map_err(session_error)?;
-        Ok(Box::new(ZenohPublisher::new(publisher)))
+        let subscriptions = self.tunnels.protection().map(|protection| protection.subscriptions.clone());
+        Ok(Box::new(ZenohPublisher::new(publisher, subscriptions)))
     }
 
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {

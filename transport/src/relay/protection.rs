@@ -13,8 +13,10 @@ mod farewell;
 pub(crate) mod gossip;
 mod inspector;
 mod key_ids;
+mod key_index;
 mod party;
 mod state;
+pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod tokens;

@@ -244,7 +244,7 @@ impl Shared {
                 let _origin = party.as_ref().map(|party| self.origins.add(party.id, origin));
                 let closes = settings::flag(&self.options, "close_link_on_expiration") == Some(true);
                 tokio::select! {
-                    () = protection::serve(self.protection.as_deref().zip(party.as_ref()), &*self.is_node, remote, local) => {}
+                    () = protection::serve((self.protection.as_deref(), party.as_ref()), &*self.is_node, remote, local) => {}
                     () = certificate::expired(expiry.filter(|_| closes)) => {}
                 }
             }

@@ -4,13 +4,13 @@
 //! bytes. Changes that do not fit, or that may not have been published before this replica started serving,
 //! are read from the history and published in order, so no retained change is skipped. Publishing runs
 //! independently and drops events that a slow subscriber's link cannot accept; the subscriber sees the gap in
-//! revisions and replays. Without subscribers nothing is sent, and all changes count as published.
+//! revisions and replays. An event that nobody subscribes to is not sent, and counts as published.
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use odgm_shard_protocol::object::Value;
+use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 use odgm_shard_protocol::protocol::{Plane, ReplyEncoder, commit};
 use odgm_storage::data::Direction;
@@ -221,7 +221,7 @@ impl EventManager {
             }
             let commits = std::mem::take(&mut batches);
             let bytes: usize = commits.iter().flat_map(|commit| &commit.changes).map(weight).sum();
-            let waits = publisher.may_wait() && blocks;
+            let waits = publisher.may_wait(&commits) && blocks;
             let work = move || {
                 publisher.publish_all(commits);
                 publisher
@@ -263,12 +263,35 @@ struct Publisher {
 impl Publisher {
     /// Checks whether this shard's events have subscribers; a later subscriber finds earlier changes in the
     /// history. Returns whether [`Publisher::publish_all`] may block on disk or network I/O.
-    fn may_wait(&mut self) -> bool {
+    fn may_wait(&mut self, commits: &[Commit]) -> bool {
         self.has_subscribers =
             self.declared.each_ref().map(|it| it.as_ref().is_none_or(|it| it.has_subscribers()));
-        self.has_subscribers.contains(&true)
+        let changes = commits.iter().flat_map(|commit| &commit.changes);
+        let has_work = |(change, next): (&Change, u64)| match change.revision == next {
+            true => self.wanted(&change.key).contains(&true),
+            false => self.has_subscribers.contains(&true),
+        };
+        changes.zip(self.next..).any(has_work)
             || self.epoch != self.events.epoch.load(Ordering::SeqCst)
             || self.events.behind.load(Ordering::SeqCst)
+    }
+
+    /// Returns the forms in which the event of a key may have subscribers.
+    fn wanted(&self, key: &ObjectKey) -> [bool; 3] {
+        if !self.has_subscribers.contains(&true) {
+            return [false; 3];
+        }
+        let (encoder, shard) = (&self.parts.encoder, self.parts.encoder.shard());
+        let key = encoder.keys().object(Plane::Event, &shard.collection, shard.partition, key);
+        let key_of = |form| match form {
+            0 => key.clone(),
+            1 => key_only(&key),
+            _ => commit::key(&key),
+        };
+        std::array::from_fn(|form| {
+            self.has_subscribers[form]
+                && self.declared[form].as_ref().is_none_or(|it| it.may_be_wanted(&key_of(form)))
+        })
     }
 
     /// Publishes changes, preceded by any missing earlier ones. May block on disk or network I/O.
@@ -355,7 +378,8 @@ impl Publisher {
     fn publish(&mut self, change: Change, end: u64) {
         self.next = change.revision + 1;
         let PublisherParts { encoder, session, metrics, .. } = &self.parts;
-        if self.has_subscribers[1] {
+        let [is_whole_wanted, is_key_wanted, is_commit_wanted] = self.wanted(&change.key);
+        if is_key_wanted {
             let kind = if change.kind == ChangeKind::Delete {
                 ChangeKind::Delete
             } else {
@@ -366,7 +390,7 @@ impl Publisher {
             // A sync finds a missed change by its next poll.
             let _ = session.publish(event, Priority::Events, Congestion::Drop);
         }
-        if self.has_subscribers[2] {
+        if is_commit_wanted {
             // A cache replays what it has missed.
             let _ = session.publish(
                 commit::mark(encoder.event(change.clone()), end),
@@ -374,7 +398,7 @@ impl Publisher {
                 Congestion::Drop,
             );
         }
-        if !self.has_subscribers[0] {
+        if !is_whole_wanted {
             return metrics.events.increment(1);
         }
         match session.publish(encoder.event(change), Priority::Events, Congestion::Drop) {

@@ -71,7 +71,7 @@ impl Shared {
         expiry: Option<SystemTime>,
     ) {
         tokio::select! {
-            () = protection::serve(self.protection.as_deref().zip(party.as_ref()), &*backend.is_node, remote, local) => {}
+            () = protection::serve((self.protection.as_deref(), party.as_ref()), &*backend.is_node, remote, local) => {}
             () = certificate::expired(expiry.filter(|_| self.closes_on_expiry)) => {}
         }
     }

@@ -45,12 +45,15 @@ struct Connection<'a> {
 
 /// Serves a connection until either side closes it, or its protection does. Without one, the bytes are only copied.
 pub(in crate::relay) async fn serve(
-    protected: Option<(&Protection, &Party)>,
+    (protection, party): (Option<&Protection>, Option<&Party>),
     is_running_node: NodeTest<'_>,
     remote: Stream,
     mut local: UnixStream,
 ) {
-    let Some((protection, party)) = protected else { return copy::both_ways(remote, local).await };
+    let Some((protection, party)) = protection.zip(party) else {
+        let _unknown = protection.map(|protection| protection.subscriptions.unknown());
+        return copy::both_ways(remote, local).await;
+    };
     let this = Connection {
         protection,
         party,

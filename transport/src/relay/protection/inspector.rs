@@ -15,6 +15,7 @@ use super::gossip::{self, Neighbors};
 use super::key_ids::{self, KeyIds, Renewal};
 use super::party::Party;
 use super::state::Protection;
+use super::subscriptions::Subscriber;
 use super::tokens::Tokens;
 use crate::unpoisoned::Unpoisoned;
 
@@ -29,6 +30,7 @@ pub(super) struct Inspector<'a> {
     tokens: Option<Mutex<Tokens>>,
     /// Of the received and of the sent messages.
     branches: Mutex<[Branches; 2]>,
+    subscriber: Mutex<Subscriber>,
     pub(super) renewal: watch::Sender<Renewal>,
 }
 
@@ -49,6 +51,7 @@ impl<'a> Inspector<'a> {
             is_node: AtomicBool::new(false),
             tokens: protection.is_dependent(party.id, party.mode).then(Mutex::default),
             branches: Mutex::default(),
+            subscriber: Subscriber::new(&protection.subscriptions, party.mode).into(),
             renewal: watch::Sender::new(Renewal::NotNeeded),
         }
     }
@@ -69,6 +72,7 @@ impl<'a> Inspector<'a> {
     ) -> Option<Vec<NetworkMessage>> {
         state.ids.record(message);
         self.branches.lock().unpoisoned()[0].record(message);
+        self.subscriber.lock().unpoisoned().received(message);
         // Applications also assign ids to their publishers, which look unused.
         self.renew(&state.ids, |is_node| match is_node || self.party.mode == WhatAmI::Router {
             true => state.ids.renewal(is_node),
@@ -100,6 +104,7 @@ impl<'a> Inspector<'a> {
     pub(super) fn sent(&self, message: &NetworkBody, state: &mut Direction) -> Option<Vec<NetworkMessage>> {
         state.ids.record(message);
         self.branches.lock().unpoisoned()[1].record(message);
+        self.subscriber.lock().unpoisoned().sent(message);
         self.renew(&state.ids, |is_node| state.ids.renewal(is_node));
         match message {
             NetworkBody::Interest(interest) => Some(vec![key_ids::declined(interest)?]),

@@ -10,7 +10,9 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 
 use super::budget::Budget;
 use super::gossip::Neighbor;
+use super::subscriptions::{Subscriptions, Unknown};
 use super::tokens::{GRACE_TIME, HOLD_TIME, SETTLING_TIME};
+use crate::endpoint::LOCAL_PROTOCOL;
 use crate::observer;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::route::Route;
@@ -60,6 +62,9 @@ pub(crate) struct Protection {
     /// Whether all gossip passes a relay, so that the session can dial the [discovered](Protection::discovered) peers
     /// in place of zenoh.
     pub(crate) hears_all_gossip: bool,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    /// Set if a connection could bypass the relay without being recognized.
+    _unseen: Option<Unknown>,
     pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
     pub(crate) leftovers: broadcast::Sender<Leftovers>,
     /// When the connections that are expected back were lost and have returned, by the id of the other session.
@@ -71,7 +76,12 @@ pub(crate) struct Protection {
 
 impl Protection {
     pub(in crate::relay) fn new(options: &SessionOptions, backlog_bytes: usize, relays_tcp: bool) -> Self {
+        let subscriptions = Arc::<Subscriptions>::default();
+        let has_own_socket =
+            options.listen.iter().chain(&options.connect).any(|it| it.starts_with(LOCAL_PROTOCOL));
         Protection {
+            _unseen: (has_own_socket || options.mode == Mode::Client).then(|| subscriptions.unknown()),
+            subscriptions,
             is_router: options.mode == Mode::Router,
             budget: Budget::new(backlog_bytes, !options.is_dialed && options.connect.is_empty()),
             slow_clients: AtomicU64::new(0),

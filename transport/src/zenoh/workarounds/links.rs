@@ -41,6 +41,7 @@ use super::{linger, newcomer};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
+use crate::relay::protection::subscriptions::Unknown;
 use crate::unpoisoned::Unpoisoned;
 
 /// Time after the first link during which further links may join a transport; peers dial each other at about
@@ -268,6 +269,7 @@ impl TransportEventHandler for TransportGuard {
                 && peer.whatami == WhatAmI::Peer
                 && self.leader_has(number(&peer.zid)) == Some(false),
             protection: self.protection.get().cloned(),
+            unrelayed: Mutex::default(),
             leader: self.leader.clone(),
             is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
             closed: CancellationToken::new(),
@@ -301,6 +303,8 @@ struct Watched {
     /// Whether the other end is a peer of a node, but no node itself; see [`newcomer`].
     is_newcomer: bool,
     protection: Option<Arc<Protection>>,
+    /// Set while the transport has had a link that bypasses the relay.
+    unrelayed: Mutex<Option<Unknown>>,
     leader: Arc<Leader>,
     /// Whether neither end is a client; see [`succession::supervise`].
     is_supervised: bool,
@@ -399,6 +403,11 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn new_link(&self, new: Link) {
+        if let Some(protection) =
+            self.protection.as_ref().filter(|_| new.dst.protocol().as_str() != LOCAL_PROTOCOL)
+        {
+            *self.unrelayed.lock().unpoisoned() = Some(protection.subscriptions.unknown());
+        }
         let first = !self.has_begun.swap(true, Ordering::Relaxed);
         if first && self.is_supervised {
             succession::supervise(self.transport.clone(), self.peer.clone(), self.closed.clone());
@@ -451,6 +460,7 @@ impl TransportPeerEventHandler for Watched {
             return;
         }
         self.closed.cancel();
+        *self.unrelayed.lock().unpoisoned() = None;
         if self.is_supervised {
             self.changed.notify_waiters();
         }

@@ -105,6 +105,12 @@ impl Publisher for Declared<dyn Publisher> {
             place.read().unpoisoned().as_ref().is_some_and(|publisher| publisher.has_subscribers())
         })
     }
+
+    fn may_be_wanted(&self, key: &KeyExpr<'_>) -> bool {
+        let on_listener =
+            self.0.on_listener.read().unpoisoned().as_ref().is_some_and(|it| it.may_be_wanted(key));
+        on_listener || self.0.on_dialer.read().unpoisoned().as_ref().is_some_and(|it| it.has_subscribers())
+    }
 }
 
 /// Returns a function that declares a liveliness watch. No listener sees a token disappear between two

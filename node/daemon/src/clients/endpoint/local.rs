@@ -117,4 +117,8 @@ impl Publisher for EndpointPublisher {
     fn has_subscribers(&self) -> bool {
         self.remote.has_subscribers() || self.local.any(&self.key)
     }
+
+    fn may_be_wanted(&self, key: &KeyExpr<'_>) -> bool {
+        self.remote.may_be_wanted(key) || self.local.any(key)
+    }
 }
