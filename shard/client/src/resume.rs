@@ -220,7 +220,9 @@ impl Resumed<'_> {
             let live = match start {
                 Start::Commits => client.watch_commits(collection, pattern).await?,
                 _ => {
-                    client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?
+                    client
+                        .watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)
+                        .await?
                 }
             };
             let max_age = if matches!(start, Start::Exact(_) | Start::Commits) {

@@ -1,11 +1,12 @@
 //! A live stream of committed changes. Each is delivered once, in order within its partition.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use odgm_shard_protocol::model::{Change, ChangeKind};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition, Value};
+use odgm_shard_protocol::protocol::event_packs::{self, Scope};
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, commit, pack};
 use odgm_transport::KeyExpr;
@@ -44,6 +45,8 @@ pub struct Event {
 pub struct Watch {
     keys: Keys,
     events: mpsc::Receiver<Sample>,
+    /// The events of the last pack that have not been returned.
+    unpacked: VecDeque<Event>,
     /// The size of the samples in `events`.
     queued_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicBool>,
@@ -68,7 +71,8 @@ impl GridClient {
     /// # Errors
     /// Fails if the pattern is invalid or the session fails.
     pub fn watch(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
-        self.watch_in(collection, PartitionChunk::Any, pattern)
+        let key = self.options.keys.matching(Plane::Event, collection, PartitionChunk::Any, pattern);
+        self.subscribe(key.map_err(invalid)?, collection, pattern)
     }
 
     /// Like [`GridClient::watch`], but the events have empty values. Nodes before version 0.4 publish none.
@@ -96,15 +100,27 @@ impl GridClient {
         self.subscribe(if is_marked { commit::key(&key) } else { key }, collection, pattern)
     }
 
-    pub(super) fn watch_in(
+    /// Subscribes to packs if the pattern selects whole partitions.
+    pub(super) async fn watch_in(
         &self,
         collection: &CollectionName,
         partition: PartitionChunk,
         pattern: &str,
     ) -> Result<Watch> {
-        let key =
-            self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)?;
-        self.subscribe(key, collection, pattern)
+        let key_of = |pattern| {
+            self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)
+        };
+        let (key, scope) = (key_of(pattern)?, Scope::of_pattern(pattern));
+        if scope.is_some() && self.formats.load(Ordering::Relaxed) == 0 {
+            Box::pin(self.meta(collection)).await?;
+        }
+        if scope.is_none() || self.formats.load(Ordering::Relaxed) < pack::ALL_FORMATS {
+            return self.subscribe(key, collection, pattern);
+        }
+        let packs = event_packs::key(&key_of("*")?, scope);
+        let watch = self.subscribe(packs, collection, pattern)?;
+        // The same roles allow both, and an error should name what the caller has asked for.
+        Ok(Watch { unchecked: Some((self.permissions.clone(), key)), ..watch })
     }
 
     fn subscribe(&self, key: KeyExpr<'static>, collection: &CollectionName, pattern: &str) -> Result<Watch> {
@@ -127,6 +143,7 @@ impl GridClient {
         Ok(Watch {
             keys: self.options.keys.clone(),
             events,
+            unpacked: VecDeque::new(),
             queued_bytes,
             lost,
             seen: HashMap::new(),
@@ -175,30 +192,14 @@ impl Watch {
         if let Some(event) = self.held.take() {
             return Ok(Some(event));
         }
-        if self.events.is_empty() {
+        if self.events.is_empty() && self.unpacked.is_empty() {
             self.check_permission().await?;
         }
         loop {
-            if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
-                return Err(ClientError::Lagged);
-            }
-            let Some(mut sample) = self.events.recv().await else { return Ok(None) };
-            self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
-            self.commit_end = commit::take_end(&mut sample);
-            if let Some(key) = sample
-                .key
-                .as_str()
-                .strip_suffix(KEY_ONLY)
-                .and_then(|key| KeyExpr::try_from(key.to_owned()).ok())
-            {
-                sample.key = key;
-            }
-            let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
-            let deleted = sample.payload.is_none();
-            let found = Found::read(sample)?;
+            let Some(event) = self.receive().await? else { return Ok(None) };
+            let (partition, found) = (event.partition, &event.found);
             let seen = self.seen.entry((partition, found.incarnation)).or_default();
             let (revision, time) = (found.revision, found.timestamp.map(|at| at.time));
-            let event = Event { partition, key, deleted, found };
             if revision > seen.0 {
                 *seen = (revision, time);
                 return Ok(Some(event));
@@ -211,6 +212,35 @@ impl Watch {
                 let refusal = Refusal::new(Code::Compacted, message).with("partition", partition.0);
                 return Err(ClientError::Refused(refusal));
             }
+        }
+    }
+
+    /// Returns the next event that has arrived. Cancel-safe.
+    async fn receive(&mut self) -> Result<Option<Event>> {
+        loop {
+            if let Some(event) = self.unpacked.pop_front() {
+                return Ok(Some(event));
+            } else if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
+                return Err(ClientError::Lagged);
+            }
+            let Some(mut sample) = self.events.recv().await else { return Ok(None) };
+            self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
+            if let Some(partition) = event_packs::partition_of(&sample.key) {
+                self.unpacked.extend(unpack_in(partition, &sample)?);
+                continue;
+            }
+            self.commit_end = commit::take_end(&mut sample);
+            if let Some(key) = sample
+                .key
+                .as_str()
+                .strip_suffix(KEY_ONLY)
+                .and_then(|key| KeyExpr::try_from(key.to_owned()).ok())
+            {
+                sample.key = key;
+            }
+            let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
+            let deleted = sample.payload.is_none();
+            return Ok(Some(Event { partition, key, deleted, found: Found::read(sample)? }));
         }
     }
 
@@ -243,7 +273,10 @@ fn weight(sample: &Sample) -> usize {
 
 /// Decodes the events of a pack.
 pub(super) fn unpack(keys: &Keys, plane: Plane, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
-    let (partition, _) = wire::key(keys, plane, sample)?;
+    unpack_in(wire::key(keys, plane, sample)?.0, sample)
+}
+
+fn unpack_in(partition: Partition, sample: &Sample) -> Result<impl Iterator<Item = Event> + use<>> {
     let incarnation = wire::attachment(sample)?.incarnation;
     let clock = sample.timestamp.map(|timestamp| timestamp.clock);
     let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));

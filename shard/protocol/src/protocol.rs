@@ -17,6 +17,7 @@ pub mod delta;
 pub mod encode;
 mod encode_read;
 pub mod end;
+pub mod event_packs;
 pub mod fleet;
 pub mod keys;
 pub mod limits;

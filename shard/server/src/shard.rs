@@ -16,6 +16,7 @@ mod checks;
 mod deadline;
 mod declarations;
 mod disk_allowance;
+mod event_packer;
 pub mod events;
 mod files;
 mod handler;

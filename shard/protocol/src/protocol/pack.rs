@@ -18,7 +18,7 @@ use crate::object::{ObjectKey, Value};
 pub const ENCODING: &str = "zenoh/serialized";
 /// The parameter that has any list sent in packs. Unlike `pack=1`, it changes neither the keys nor the pages.
 pub const ALL: (&str, &str) = ("pack", "all");
-/// The cluster format from which all nodes accept that.
+/// The cluster format from which all nodes accept that, and publish [packs of events](super::event_packs).
 pub const ALL_FORMATS: u32 = 8;
 const FORMAT: u8 = 1;
 /// Minimum encoded size of a change: its numbers, `deleted`, and four lengths.

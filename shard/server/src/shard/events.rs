@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::deadline::EarliestDeadline;
+use super::event_packer::EventPacker;
 use super::files::FileUse;
 use super::metrics::ShardMetrics;
 use super::waiters::Waiters;
@@ -211,6 +212,7 @@ impl EventManager {
             next: 0,
             declared: [None, None, None],
             has_subscribers: [true; 3],
+            packer: None,
         };
         let mut batches = Vec::new();
         loop {
@@ -258,6 +260,8 @@ struct Publisher {
     declared: [Option<Box<dyn session::Publisher>>; 3],
     /// Whether there were subscribers when the current changes arrived.
     has_subscribers: [bool; 3],
+    /// Declared at the first event.
+    packer: Option<EventPacker>,
 }
 
 impl Publisher {
@@ -266,12 +270,14 @@ impl Publisher {
     fn may_wait(&mut self, commits: &[Commit]) -> bool {
         self.has_subscribers =
             self.declared.each_ref().map(|it| it.as_ref().is_none_or(|it| it.has_subscribers()));
+        self.packer.iter_mut().for_each(EventPacker::check_subscribers);
         let changes = commits.iter().flat_map(|commit| &commit.changes);
         let has_work = |(change, next): (&Change, u64)| match change.revision == next {
             true => self.wanted(&change.key).contains(&true),
             false => self.has_subscribers.contains(&true),
         };
-        changes.zip(self.next..).any(has_work)
+        self.packer.as_ref().is_none_or(EventPacker::is_wanted)
+            || changes.zip(self.next..).any(has_work)
             || self.epoch != self.events.epoch.load(Ordering::SeqCst)
             || self.events.behind.load(Ordering::SeqCst)
     }
@@ -336,6 +342,7 @@ impl Publisher {
                 Err(error) => tracing::error!(%error, "failed to read the history"),
             }
         }
+        self.packer.iter_mut().for_each(|it| it.flush(&*self.parts.session, &self.parts.encoder));
         self.events.published.store(self.next.saturating_sub(1), Ordering::SeqCst);
     }
 
@@ -347,7 +354,9 @@ impl Publisher {
             self.count_dropped(oldest - self.next);
             self.next = oldest;
         }
-        if !self.has_subscribers.contains(&true) && self.events.publishes() {
+        let is_wanted =
+            self.has_subscribers.contains(&true) || self.packer.as_ref().is_some_and(EventPacker::is_wanted);
+        if !is_wanted && self.events.publishes() {
             self.parts.metrics.events.increment(end.saturating_sub(self.next));
             self.next = self.next.max(end);
         }
@@ -379,6 +388,11 @@ impl Publisher {
         self.next = change.revision + 1;
         let PublisherParts { encoder, session, metrics, .. } = &self.parts;
         let [is_whole_wanted, is_key_wanted, is_commit_wanted] = self.wanted(&change.key);
+        let events =
+            || encoder.keys().shard(Plane::Event, &encoder.shard().collection, encoder.shard().partition);
+        self.packer
+            .get_or_insert_with(|| EventPacker::declare(&**session, &events()))
+            .add(&change, &**session, encoder);
         if is_key_wanted {
             let kind = if change.kind == ChangeKind::Delete {
                 ChangeKind::Delete

@@ -6,6 +6,7 @@
 
 use odgm_node_mirror::board::NOTICE;
 use odgm_shard_protocol::protocol::commit::WITH_COMMIT;
+use odgm_shard_protocol::protocol::event_packs;
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
 
 use super::captured::CapturedKeys;
@@ -112,6 +113,9 @@ impl Keys {
                             .iter()
                             .flat_map(|key| [KEY_ONLY, WITH_COMMIT].map(|form| format!("{key}{form}"))),
                     );
+                    let packs =
+                        grant.objects.is_empty().then(|| whole(&plane("@ev")) + event_packs::CHUNK + "*");
+                    self.watched.extend(packs);
                     self.watched.extend(events.into_iter().chain(history.iter().cloned()));
                     self.seen.extend(history);
                     self.served.extend([whole(&plane("@ev")), format!("{}/@adv/**", whole(&plane("@ev")))]);
@@ -177,6 +181,7 @@ pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
         "@fleet/**/@as/*",
         "@ev/**/@key",
         "@ev/**/@commit",
+        "@ev/**/@pack/*",
         "@sync/**",
         "@sync/**/@notice",
     ];
