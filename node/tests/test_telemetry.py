@@ -185,8 +185,65 @@ def test_a_mirror_does_not_wait_for_the_lock_that_a_power_cut_has_left(tmp_path,
         with started(robot) as onboard:
             onboard.collection(things.name).put("r7:boot", boot)
             assert onboard.synced(things.name, wait=DEADLINE) and contents(things) == {"r7:boot": boot}
-    lock = grid.collection("odgm-mirrors").get(f"r7@{things.name}.lock")
     (tmp_path / "other").mkdir()
-    with started(other := robot_of(tmp_path / "other", node.endpoint, things.name)):
-        until(lambda: "holds the lock" in (other.directory / "log").read_text())
-    assert grid.collection("odgm-mirrors").get(lock.key).created_revision == lock.created_revision
+    with started(other := robot_of(tmp_path / "other", node.endpoint, things.name)) as aboard:
+        aboard.collection(things.name).put("r7:boot", "other")
+        until(lambda: "holds the lock" in str(node.run("fleet")))
+        with started(robot) as onboard:
+            onboard.collection(things.name).put("r7:boot", 2)
+            assert onboard.synced(things.name, wait=DEADLINE) and contents(things) == {"r7:boot": 2}
+        assert "mirror is running" not in (other.directory / "log").read_text()
+
+
+def test_a_robot_is_not_synced_with_a_collection_that_has_lost_its_keys(tmp_path, node, grid, things) -> None:
+    robot = robot_of(tmp_path, node.endpoint, things.name)
+    robot.config["sync"] = [{"collection": things.name, "objects": "all:", "connect": [node.endpoint]}]
+    wait = "fleet", "wait", f"{things.name}/all:speed", "--timeout=2s"
+
+    def confirms():
+        with node.command(*wait) as waiting:
+            waiting.communicate()
+        return waiting.returncode == 0
+
+    with started(robot) as onboard:
+        onboard.collection(things.name).put("r7:a", 1)
+        assert onboard.synced(things.name, wait=DEADLINE)
+        records, record = grid.collection("odgm-mirrors"), f"r7@{things.name}"
+        until(lambda: any(position and position["next"] > 1 for position in records.get(record).json()["positions"]))
+        grid.delete_collection(things.name)
+        things = grid.create_collection(things.name, partitions=1)
+        assert onboard.synced(things.name, "r7", wait=DEADLINE) and things.get("r7:a")
+        things.put("all:speed", 1)
+        until(confirms)
+        onboard.delete_collection(things.name)
+        until(lambda: not confirms())
+
+
+def test_a_comparison_moves_a_job_that_was_created_again_to_the_back(tmp_path, node, grid, name) -> None:
+    jobs = grid.create_collection(name, partitions=1, events={"enabled": False})
+    with started(spare := Node(tmp_path, "spare")) as there:
+        node.set_site(spare.endpoint)
+        for key in "c", "a", "b":
+            jobs.put(key, 1)
+        node.run("mirror", name, "--to", "site", "--standby", "--once")
+        kept = there.collection(name).get("a").revision
+        jobs.claim().finish()
+        for key in "d", "c", "c/note", "e":
+            jobs.put(key, 1)
+        node.run("mirror", name, "--to", "site", "--standby", "--once")
+        spare.run("collection", "promote", name)
+        copy = there.collection(name)
+        assert copy.get("a").revision == kept and copy.get("c/note")
+        for key in "abdce":
+            with copy.claim() as job:
+                assert job.key == key
+
+
+def test_a_sync_does_not_wait_for_the_lock_that_a_power_cut_has_left(tmp_path, node, things) -> None:
+    robot = robot_of(tmp_path, node.endpoint, things.name)
+    robot.config |= {"mirror": [], "sync": [{"collection": things.name, "objects": "r7", "connect": [node.endpoint]}]}
+    for boot in range(2):
+        with started(robot) as onboard:
+            onboard.collection(things.name).put("r7:boot", boot)
+            assert onboard.synced(things.name, wait=DEADLINE)
+            assert "holds the lock" not in (robot.directory / "log").read_text()

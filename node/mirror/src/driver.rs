@@ -32,14 +32,14 @@ pub struct Driver {
     pub stop: CancellationToken,
     /// Whether to end when all changes from before the start are copied.
     pub once: bool,
-    /// Whether it runs inside a node, where nobody sees it fail.
-    pub is_configured: bool,
     /// The time between checks for missed changes.
     pub interval: Duration,
     /// How long the lock outlives a process that is killed.
     pub lock_ttl: Duration,
     /// The time between renewals of the lock, unless it is the usual one.
     pub lock_renewal: Option<Duration>,
+    /// The name of the node inside which it runs, where nobody sees it fail.
+    pub node: Option<String>,
     /// Its standing with the local nodes.
     pub presence: Presence,
 }
@@ -74,22 +74,33 @@ impl Driver {
     }
 
     /// Takes the lock of a record. Returns `None` if the command is stopped while it waits.
+    ///
+    /// `is_own` says that the record was last used from this node's directory. A lock that names this node was then left by
+    /// a power cut or an outage, because only one process can use the directory.
     pub(crate) async fn lock(
         &self,
         (client, side): (&GridClient, Side),
-        collection: &CollectionName,
-        record: &str,
+        (collection, record): (&CollectionName, &str),
+        is_own: bool,
     ) -> Result<Option<Lock>, Problem> {
         let (name, locks) = (format!("{record}.lock"), client.collection(collection.as_str()).at(side)?);
-        let holder = locks.get(&name).await.at(side)?;
-        let holder = holder.map(|found| String::from_utf8_lossy(&found.value).into_owned());
+        let held = locks.get(&name).await.at(side)?;
+        let holder = held.as_ref().map(|found| String::from_utf8_lossy(&found.value).into_owned());
+        let node = self.node.as_ref().map(|node| format!(", node {node}")).unwrap_or_default();
+        let renewal = self.lock_renewal.unwrap_or(self.lock_ttl / 3);
+        let request =
+            || locks.lock(&name, self.lock_ttl).holder(presence::holder() + &node).renew_every(renewal);
+        if let Some(held) =
+            held.filter(|held| is_own && !node.is_empty() && held.value.ends_with(node.as_bytes()))
+            && let Some(lock) = request().inherit(held.created_revision, held.incarnation).await.at(side)?
+        {
+            return Ok(Some(lock));
+        }
         let locked = self.locked(side, holder.as_deref(), &format!("{collection}/{name}"));
         if holder.is_some() {
             self.status.wait_for(&locked);
         }
-        let pending = locks.lock(&name, self.lock_ttl).holder(presence::holder());
-        let pending = pending.renew_every(self.lock_renewal.unwrap_or(self.lock_ttl / 3));
-        match pending.wait(self.lock_wait()).unless(self.stop.cancelled()).await {
+        match request().wait(self.lock_wait()).unless(self.stop.cancelled()).await {
             Err(error) if error.code() == Some(Code::Locked) => Err(locked),
             granted => granted.at(side),
         }
@@ -113,7 +124,7 @@ impl Driver {
                 }
                 self.status.wait_for(&locked);
                 tokio::time::sleep(RETRY_DELAYS.0).await;
-            } else if let Some(lock) = self.lock(here, records, &subset.id()).await? {
+            } else if let Some(lock) = self.lock(here, (records, &subset.id()), true).await? {
                 if self.post(here, subset).await.is_none() {
                     self.presence.set_active(true);
                     self.post(here, subset).await;

@@ -14,6 +14,7 @@ use crate::driver::Driver;
 use crate::end::End;
 use crate::problem::{Error, Problem, Retry, Side};
 use crate::status::now_unix_ms;
+use crate::stored::SYNC_STATE;
 use crate::subset::Subset;
 
 /// The shortest time between two reports.
@@ -31,14 +32,22 @@ pub(crate) async fn report_obstacle(
     driver: &Driver,
     problem: &Problem,
 ) {
-    if !(driver.is_configured || driver.status.has_started())
-        || !matches!(*problem.error, Error::Stopped(_))
+    let [(side, local, name), (site_side, site, site_name)] = ends;
+    let is_missing = problem.side == side
+        && matches!(&*problem.error, Error::Refused(it) if it.code == Code::NoCollection);
+    if !(driver.node.is_some() || driver.status.has_started())
+        || !(is_missing || matches!(*problem.error, Error::Stopped(_)))
         || problem.retry == Retry::AfterLock
     {
         return;
     }
-    let [robot, site] = ends.map(|(side, client, name)| End::find(side, client, name, subset));
-    if let Ok((robot, site)) = tokio::try_join!(robot, site)
+    // Any collection tells which robot this is.
+    let name = if is_missing { &CollectionName::parse(SYNC_STATE).expect("the name is valid") } else { name };
+    if is_missing {
+        driver.status.confirm_nothing();
+    }
+    if let Ok((robot, site)) =
+        tokio::try_join!(End::find(side, local, name, subset), End::find(site_side, site, site_name, subset))
         && site.identity.tag.is_some()
     {
         Reporter { robot: &robot, site: &site, direction, driver }
@@ -74,7 +83,7 @@ impl Reporter<'_> {
         ended
     }
 
-    async fn repeat(&self) -> Infallible {
+    pub(crate) async fn repeat(&self) -> Infallible {
         let mut refusal = None;
         loop {
             let reply = self.send(None, self.site.client.options().deadline).await;

@@ -62,7 +62,7 @@ impl Presence {
         ttl: Duration,
     ) -> Option<String> {
         let mut questions = self.questions.lock().await;
-        let synced_ms = status.synced_ms();
+        let synced_ms = status.confirmed_ms();
         let summary = status.summary();
         let notice = Notice {
             run: self.run,

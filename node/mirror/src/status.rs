@@ -144,6 +144,8 @@ struct Inner {
     compared: u64,
     conflicts: Option<u64>,
     notes: Vec<String>,
+    /// In a mirror: the [`steady_ms`] at which the last successful check of the target's identity began.
+    target_checked_ms: Option<u64>,
     /// The fields that only a sync reports.
     report: Report,
 }
@@ -190,6 +192,22 @@ impl Status {
 
     pub(crate) fn resume(&self) {
         self.lock().problem = None;
+    }
+
+    /// Stops reporting the revisions of the site that the robot has, because either side has lost data.
+    pub(crate) fn confirm_nothing(&self) {
+        self.with_report(|report| (report.history, report.revisions, report.pending) = Default::default());
+    }
+
+    pub(crate) fn note_target_check(&self, began_ms: u64) {
+        self.inner.lock().unpoisoned().target_checked_ms = Some(began_ms);
+        self.has_advanced.notify_one();
+    }
+
+    /// Like [`Status::synced_ms`], but no later than the other side was known to be the one that has received the changes.
+    pub(crate) fn confirmed_ms(&self) -> Option<u64> {
+        let checked_ms = self.inner.lock().unpoisoned().target_checked_ms;
+        self.synced_ms().map(|synced_ms| synced_ms.min(checked_ms.unwrap_or(u64::MAX)))
     }
 
     pub(crate) fn with_report<T>(&self, access: impl FnOnce(&mut Report) -> T) -> T {

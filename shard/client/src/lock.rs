@@ -95,6 +95,16 @@ impl PendingLock {
         PendingLock { target: self.target.map(renewing), ..self }
     }
 
+    /// Continues to hold the lock with this token, ahead of all waiters. Returns `None` if it has ended. This is only
+    /// for the successor of a holder that has certainly stopped, because both would believe that they hold it.
+    ///
+    /// # Errors
+    /// As [`GridClient::put`](super::GridClient::put).
+    #[doc(hidden)]
+    pub async fn inherit(self, token: u64, incarnation: [u8; 16]) -> Result<Option<Lock>> {
+        Grant { target: self.target?, token, incarnation }.resume().await
+    }
+
     /// Acquires the lock, unless `stop` completes first. Returns `None` then, after leaving the queue.
     ///
     /// # Errors

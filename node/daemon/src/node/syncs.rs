@@ -115,7 +115,7 @@ impl Host<'_> {
             interval: fleet::INTERVAL,
             lock_ttl: LOCK_TTL,
             stop: self.stop.clone(),
-            is_configured: true,
+            node: Some(self.name.to_owned()),
             ..Driver::default()
         };
         let rules = Rules { prefer: options.prefer, direction: options.direction };
@@ -142,7 +142,7 @@ impl Host<'_> {
             lock_ttl,
             lock_renewal: is_robot.then(|| ROBOT_LOCK.1.max(lock_ttl / 3)),
             stop: self.stop.clone(),
-            is_configured: true,
+            node: Some(self.name.to_owned()),
             presence: Presence::of_mirror(target),
             ..Driver::default()
         };

@@ -117,7 +117,7 @@ async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Pro
         () = plan.driver.stop.cancelled() => Ok(()),
         ended = confirm_target(prepared) => ended,
         problem = clock_step(plan) => Err(problem),
-        never = pace_checks(&checks, plan, [busy, idle]) => match never {},
+        Err(problem) = pace_checks(&checks, (prepared, plan), [busy, idle]) => Err(problem),
         ended = futures_util::future::try_join(mirror, checkpoints) => {
             ended.and_then(|(refusal, ())| refusal.map(ClientError::Refused).map_or(Ok(()), Err).at(Side::Target))
         }
@@ -184,14 +184,19 @@ async fn clock_step(plan: &Plan<'_>) -> Problem {
 /// Checks often while any partition changes, because the oldest check of all partitions bounds the lag.
 async fn pace_checks(
     checks: &watch::Sender<Checks>,
-    plan: &Plan<'_>,
+    (prepared, plan): (&Prepared, &Plan<'_>),
     [busy, idle]: [Duration; 2],
-) -> Infallible {
+) -> Result<Infallible, Problem> {
+    plan.status.note_target_check(0);
     loop {
         let written = tokio::select! {
             written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()) => written,
             () = plan.status.check_wanted.notified() => {
                 checks.send_modify(|_| ());
+                // A target that was restored or created again lacks what it has acknowledged.
+                let began_ms = steady_ms();
+                prepared.target.check_identity().await?;
+                plan.status.note_target_check(began_ms);
                 continue;
             }
         };

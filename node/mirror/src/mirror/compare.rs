@@ -113,6 +113,7 @@ struct Content {
     /// `None` if the value was not read.
     digest: Option<u128>,
     expires_unix_ms: u64,
+    created_revision: u64,
 }
 
 /// What is read of the target.
@@ -202,7 +203,8 @@ impl Cursor {
             for Listed { key, found } in page.objects {
                 if found.has_value() && self.owner.2.partition(&key.object, self.owner.1) == self.owner.0 {
                     let digest = has_values.then(|| digest(&found));
-                    self.keys.push_back((key, Content { digest, expires_unix_ms: found.expires_unix_ms }));
+                    let Found { expires_unix_ms, created_revision, .. } = found;
+                    self.keys.push_back((key, Content { digest, expires_unix_ms, created_revision }));
                 }
             }
         }
@@ -251,6 +253,8 @@ pub(super) struct Comparison {
     files: ManifestLast,
     /// The chunks of the last file of the source.
     used: BTreeSet<Sha256>,
+    /// The objects that are deleted and written again, even if they are equal.
+    pub(super) misplaced: BTreeSet<ObjectId>,
 }
 
 impl Comparison {
@@ -262,7 +266,29 @@ impl Comparison {
             deleted: None,
             files: ManifestLast::default(),
             used: BTreeSet::new(),
+            misplaced: BTreeSet::new(),
         }
+    }
+
+    /// Returns the objects that would be too early in the target's queue, such as one that the source has deleted and
+    /// created again.
+    pub(super) async fn find_misplaced(mut self, target: &End) -> Result<BTreeSet<ObjectId>, Problem> {
+        let mut objects = Vec::new();
+        while let Some(pair) = self.next_pair().await? {
+            if let Pair::Wanted(Listed { key: ObjectKey { object, entry: None }, found }, present) = pair {
+                objects.push((found.created_revision, object, present.map(|it| it.created_revision)));
+            }
+        }
+        objects.sort_unstable();
+        // For each partition, the place behind which the next object must be. A new object comes last.
+        let mut ends = BTreeMap::<Partition, u64>::new();
+        let is_early = |(_, object, place): &(u64, ObjectId, Option<u64>)| {
+            let end = ends.entry(target.identity.meta.partition(object)).or_default();
+            let is_early = place.is_some_and(|place| place < *end);
+            *end = place.filter(|_| !is_early).unwrap_or(u64::MAX);
+            is_early
+        };
+        Ok(objects.into_iter().filter(is_early).map(|(_, object, _)| object).collect())
     }
 
     /// Returns all writes in the [order of creation](CreationOrder). Otherwise like [`Comparison::next`].
@@ -293,6 +319,13 @@ impl Comparison {
                 Some(Pair::Extra(key, present)) => self.delete(key, present),
                 Some(Pair::Wanted(listed, present)) => {
                     examined(&listed);
+                    if listed.key.entry.is_none() && self.misplaced.remove(&listed.key.object) {
+                        self.rewritten = Some(listed.key.object.clone());
+                        self.files.pass(
+                            Some(Write { key: listed.key.clone(), value: None, expiry_ms: 0 }),
+                            &mut writes,
+                        );
+                    }
                     self.put(listed, present)
                 }
                 None => {

@@ -291,7 +291,8 @@ impl<'a> Track<'a> {
             ..Position::default()
         };
         position.time = self.time_before(&position).await?;
-        let present = match std::mem::take(&mut self.is_target_empty) {
+        let was_target_empty = std::mem::take(&mut self.is_target_empty);
+        let present = match was_target_empty {
             true => Present::default(),
             false => Present::of_partition(source, target, partition, Reading::Cheapest),
         };
@@ -302,7 +303,13 @@ impl<'a> Track<'a> {
                 "partition {partition} has too many keys for the mirror to keep the order of its queue"
             ));
         }
+        let reorders = sorts && wanted.is_queue() && !was_target_empty && !source.terms.keeps_extra;
         let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
+        if reorders {
+            let present = Present::of_partition(source, target, partition, Reading::Keys);
+            let objects = Comparison::new(Wanted::open(source, partition, "*").await?, present);
+            comparison.misplaced = Box::pin(objects.find_misplaced(target)).await?;
+        }
         let write = async |writer: &mut Writer<'_>| {
             let mut examined = |listed: &Listed| {
                 repairs.note_value(&listed.key, &listed.found, &mut position);

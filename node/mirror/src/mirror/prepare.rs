@@ -1,10 +1,12 @@
 //! The start of an attempt: checks that the target may be overwritten, creates what is missing, takes the lock,
 //! and decides whether the stored positions still apply.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use odgm_shard_client::copy::Takeover;
-use odgm_shard_client::{ClientError, Condition, Consistency, Edit, GridClient, Identity, Lock};
+use odgm_shard_client::{GridClient, Identity, Lock};
 use odgm_shard_protocol::model::CollectionRole;
-use odgm_shard_protocol::protocol::Code;
 
 use super::continuity::{self, Break};
 use super::options::Options;
@@ -14,10 +16,14 @@ use super::writer::Link;
 use crate::creation::{create, description_of, exists, for_records};
 use crate::driver::{Driver, release};
 use crate::end::End;
+use crate::fleet::Reporter;
 use crate::presence::host;
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::{Status, now_unix_ms, steady_ms_at};
 use crate::subset::Subset;
+
+/// The time in which a free lock is granted.
+const USUAL_WAIT: Duration = Duration::from_secs(2);
 
 /// What all attempts share.
 #[derive(Debug)]
@@ -51,6 +57,8 @@ struct Inspected {
     was_unfenced: bool,
     /// See [`Record::keeps_extra`].
     keeps_extra: bool,
+    /// Whether this node has written the record, from its present directory.
+    is_own: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -70,7 +78,7 @@ impl<'a> Plan<'a> {
     /// Returns whether the mirror goes on after its source has lost data, and then deletes nothing that it finds. A robot
     /// has no operator who could confirm a new disk. One that starts a command decides, unless nothing is deleted anyway.
     pub(super) fn outlasts_source(&self) -> bool {
-        !self.subset.is_whole() && (self.driver.is_configured || self.options.keep_deleted)
+        !self.subset.is_whole() && (self.driver.node.is_some() || self.options.keep_deleted)
     }
 
     /// `--overwrite` concerns only what the target holds at the start of the command.
@@ -86,14 +94,13 @@ pub(super) async fn prepare(
     plan: &Plan<'_>,
 ) -> Result<Option<(Prepared, Lock)>, Problem> {
     // A mistake is reported without waiting for the lock. Anything may change during the wait.
-    let earlier = inspect(source, target, plan).await?.earlier;
-    if !plan.subset.is_whole()
-        && plan.driver.is_configured
-        && earlier.is_some_and(|it| it.source.address == plan.address)
-    {
-        release_own_lock(target, plan).await.at(Side::Target)?;
-    }
-    let lock = plan.driver.lock((target, Side::Target), &plan.options.positions, &plan.subset.id()).await?;
+    let first = inspect(source, target, plan).await?;
+    let record = (&plan.options.positions, &*plan.subset.id());
+    let locking = plan.driver.lock((target, Side::Target), record, first.is_own && !plan.subset.is_whole());
+    let lock = tokio::select! {
+        lock = locking => lock?,
+        never = report_wait(&first, plan) => match never {},
+    };
     let Some(lock) = lock else { return Ok(None) };
     let claimed = async { claim(inspect(source, target, plan).await?, &lock, plan).await };
     match claimed.await {
@@ -105,15 +112,15 @@ pub(super) async fn prepare(
     }
 }
 
-/// Releases a lock that a power cut or an outage has left. The record shows that its holder ran in this node, on this
-/// directory, and only one process can do so at a time.
-async fn release_own_lock(target: &GridClient, plan: &Plan<'_>) -> Result<(), ClientError> {
-    let (positions, lock) = (&plan.options.positions, plan.subset.key(".lock"));
-    let Some(held) = target.find(positions, &lock, Consistency::Strongest).await? else { return Ok(()) };
-    match target.edit(positions, &lock, Edit::Delete, Condition::Created(held.created_revision), None).await {
-        Err(error) if error.code() == Some(Code::Conflict) => Ok(()),
-        released => released.map(drop),
+/// Shows in the site's list of robots that another robot has the lock. A second node of the same robot may wait for it.
+async fn report_wait(inspected: &Inspected, plan: &Plan<'_>) -> Infallible {
+    let Inspected { source, target, earlier, is_own, .. } = inspected;
+    let is_robot = plan.driver.node.is_some() && !plan.subset.is_whole() && target.identity.tag.is_some();
+    if !is_robot || earlier.is_some() || *is_own {
+        return std::future::pending().await;
     }
+    tokio::time::sleep(USUAL_WAIT).await;
+    Reporter { robot: source, site: target, direction: "up", driver: plan.driver }.repeat().await
 }
 
 async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> Result<Inspected, Problem> {
@@ -186,6 +193,11 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
         source.identity.diverged =
             source.client.identity(collection, Some(lineage)).await.at(Side::Source)?.diverged;
     }
+    let is_own = record.as_ref().is_some_and(|Record { source: known, .. }| {
+        (&known.address, &known.cluster, known.collection.as_str())
+            == (&plan.address, &source.identity.cluster, collection.as_str())
+            && !source.identity.diverged
+    });
     let mut keeps_extra = false;
     let earlier = match continuity::check(record.as_ref(), &source.identity, &target.identity) {
         Ok(()) => record,
@@ -208,7 +220,7 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     let was_unfenced = earlier.as_ref().is_some_and(|record| record.target_origin.is_none());
     // The keys that were mirrored without --keep-deleted have to lose their deadlines.
     let earlier = earlier.filter(|record| record.keeps_deleted == plan.options.keep_deleted);
-    Ok(Inspected { source, target, is_target_empty, slot, earlier, was_unfenced, keeps_extra })
+    Ok(Inspected { source, target, is_target_empty, slot, earlier, was_unfenced, keeps_extra, is_own })
 }
 
 /// Locks other writers out of the target.
@@ -228,8 +240,9 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
 
 /// Stores the record of this mirror, with the earlier positions if they still apply.
 async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
-    let Inspected { mut source, mut target, is_target_empty, slot, earlier, was_unfenced, keeps_extra } =
-        inspected;
+    let Inspected {
+        mut source, mut target, is_target_empty, slot, earlier, was_unfenced, keeps_extra, ..
+    } = inspected;
     let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
     let is_client = target.identity.role == CollectionRole::Promoted;
     // A fence belongs to a whole partition, and a promoted one accepts none.

@@ -212,6 +212,7 @@ impl<'a> Job<'a> {
                 end.side.name()
             );
             self.driver.status.note(message);
+            self.driver.status.confirm_nothing();
             followed.rewind_to(&end.identity, state.keys().await?.1);
             record.written.clear();
         }

@@ -57,8 +57,9 @@ impl Tenure {
             while !self.was_used.get() {
                 self.wanted.notified().await;
             }
-            *held =
-                driver.lock((&state.client, Side::Local), &state::collection(), &state.subset.id()).await?;
+            *held = driver
+                .lock((&state.client, Side::Local), (&state::collection(), &state.subset.id()), true)
+                .await?;
             if held.is_none() {
                 // The gate must stay closed.
                 return std::future::pending().await;

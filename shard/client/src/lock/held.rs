@@ -99,6 +99,17 @@ impl Grant {
         Lock { grant: self, held_until, lease }
     }
 
+    /// Renews a lock that another process was granted, and keeps it.
+    pub(super) async fn resume(self) -> Result<Option<Lock>> {
+        let sent = uptime::now();
+        match self.send(&self.target.client, Edit::Touch(duration_text(self.target.ttl))).await {
+            Err(error) if matches!(error.code(), Some(Code::Conflict | Code::Compacted | Code::NotFound)) => {
+                Ok(None)
+            }
+            renewed => renewed.map(|()| Some(self.keep(sent))),
+        }
+    }
+
     /// Renews the lock regularly. Returns when it may be lost.
     async fn renew(self, mut sent: Duration, extend: watch::Sender<Duration>) {
         loop {
