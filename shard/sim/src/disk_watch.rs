@@ -28,11 +28,12 @@ pub(super) fn check(nodes: &BTreeMap<u64, Node>) {
         let report = |node: u64| DiskReport::of(NodeId(node), &liveness.statuses());
         let behind = factory.raft_router.room().behind();
         let free = node.disk.free_bytes(Path::new("/")).unwrap_or(u64::MAX);
+        let refused_value = process.budget.lacked_room();
         let measured = DiskMeasurement {
             reported: Space { bytes: free.saturating_mul(SCALE), ..Space::UNLIMITED },
             log: log.space(),
             snapshot_copies: 1,
-            was_low: report(node.id).is_low,
+            was_low: report(node.id).is_low || refused_value,
             ..DiskMeasurement::default()
         };
         let peers = factory.raft_router.links().peers().into_keys();
@@ -40,7 +41,7 @@ pub(super) fn check(nodes: &BTreeMap<u64, Node>) {
             node: NodeId(node.id),
             measured,
             is_behind: !behind.is_empty(),
-            refused_value: process.budget.lacked_room(),
+            refused_value,
             peers: peers.map(|peer| (NodeId(peer.0), report(peer.0))).collect(),
         });
         process.life.enter(|| liveness.update(|own| policy.describe(behind, own)));

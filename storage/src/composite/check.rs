@@ -75,6 +75,14 @@ impl CompositeStorage {
     /// # Errors
     /// If the file system fails to report its usage.
     pub fn measure_disk(&self, inflight_bytes: u64) -> Result<DiskMeasurement> {
+        self.measure_disk_after(inflight_bytes, false)
+    }
+
+    /// Like [`CompositeStorage::measure_disk`]. `refused_value` says that a value did not fit since the last measurement.
+    ///
+    /// # Errors
+    /// If the file system fails to report its usage.
+    pub fn measure_disk_after(&self, inflight_bytes: u64, refused_value: bool) -> Result<DiskMeasurement> {
         // The fjall log cannot continue without space to flush its tables.
         let log = match self.options.log.backend {
             LogBackend::Fjall => self.options.log.fjall.memtable_bytes,
@@ -88,6 +96,7 @@ impl CompositeStorage {
         let layers = DiskMeasurement {
             rewrite: data.plus(Space::bytes(log)),
             inflight_bytes,
+            was_low: refused_value,
             log: self.log.space(),
             snapshot_copies: u64::from(is_file) + u64::from(self.engine.is_some()),
             ..DiskMeasurement::default()

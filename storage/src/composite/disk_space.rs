@@ -106,7 +106,8 @@ pub struct DiskMeasurement {
     pub log: LogSpace,
     /// How many times a snapshot from a leader is written to this disk.
     pub snapshot_copies: u64,
-    /// Whether the state was other than [`DiskSpaceState::Ample`] at the previous measurement.
+    /// Whether the state was other than [`DiskSpaceState::Ample`] at the previous measurement, or a value has been rejected
+    /// since. Otherwise a disk just above the margin would reject values for ever without reporting a shortage.
     pub was_low: bool,
 }
 

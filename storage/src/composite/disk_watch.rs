@@ -61,7 +61,7 @@ impl DiskSpaceWatch {
         quota_interval: Duration,
     ) -> Result<DiskMeasurement> {
         let (ballast, quota) = &mut *self.files.lock().unpoisoned();
-        measured.was_low = self.last().state() != DiskSpaceState::Ample;
+        measured.was_low |= self.last().state() != DiskSpaceState::Ample;
         measured.total = self.disk.total_space(&self.dir)?;
         measured.reported = self.disk.free_space(&self.dir)?;
         measured.withheld = quota.withheld(&measured, now, quota_interval);

@@ -49,7 +49,9 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
         let is_idle = disk.stores.storage.is_idle() && logged.shortage().is_none() && !refuses;
         pause = if is_idle { IDLE_INTERVAL } else { CHECK_INTERVAL };
         let (stores, inflight) = (disk.stores.clone(), disk.budget.begin_measurement());
-        let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
+        let refused_value = disk.budget.lacked_room();
+        let measuring =
+            tokio::task::spawn_blocking(move || stores.storage.measure_disk_after(inflight, refused_value));
         // The log's health check reports the failure.
         let Ok(Ok(measured)) = measuring.await else { continue };
         let behind = disk.groups_out_of_space();
@@ -58,7 +60,7 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
             node: disk.member.node,
             measured,
             is_behind: !behind.is_empty(),
-            refused_value: disk.budget.lacked_room(),
+            refused_value,
             peers: peers.map(|peer| (peer, DiskReport::of(peer, &disk.member.liveness.statuses()))).collect(),
         });
         apply(disk, &policy, &measured);

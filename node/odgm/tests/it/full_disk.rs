@@ -234,16 +234,17 @@ async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_d
     nodes.restart();
     nodes[1].kill();
     let (client, collection) = (nodes[0].client().await, collection("default"));
-    let mut count = 0;
+    let (mut count, mut accepted) = (0, Instant::now());
     loop {
         match client.put(&collection, &object(count), Put::value(value(count)), None).await {
-            Ok(_) => count += 1,
+            Ok(_) => (count, accepted) = (count + 1, Instant::now()),
             Err(ClientError::Refused(refused))
                 if refused.to_string().contains("other replicas, on odgm-2") =>
             {
                 break;
             }
-            Err(ClientError::Refused(refused)) if refused.code == Code::ReadOnly => {}
+            Err(ClientError::Refused(refused))
+                if refused.code == Code::ReadOnly && accepted.elapsed() < DEADLINE => {}
             Err(error) => panic!("after {count} values: {error}"),
         }
     }
