@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use crate::data_full::SmallDisk;
 use crate::skip::skip;
@@ -86,7 +87,11 @@ impl Ext4 {
 
     /// Remounts the file system, so that only data that reached the disk remains.
     pub(crate) fn forget_memory(&self) {
-        run("umount", &[&self.at]).unwrap();
+        // A child that another test is starting holds the inherited files until it executes its program.
+        let began = Instant::now();
+        while let Err(error) = run("umount", &[&self.at]) {
+            assert!(began.elapsed().as_secs() < 30, "{error}");
+        }
         self.mount().unwrap();
     }
 }
