@@ -6,6 +6,7 @@ import pytest
 import zenoh
 from nodes import DEADLINE, Node, prepare_cluster, running, until
 from stock import PASSWORD, SETUPS, await_put, configure, connect, let_first_serve, succeeds
+from zenoh.ext import UInt8, UInt64, z_deserialize
 
 pytestmark = pytest.mark.needs("openssl")
 COLLECTIONS = [{"name": "default", "partitions": 3}, {"name": "plant", "capture": [{"keys": "plant/*", "series": "1d"}]}]
@@ -116,3 +117,49 @@ def test_a_new_subscriber_gets_the_event_of_its_next_write(tmp_path, setup):
                     session.declare_subscriber(keys, lambda _: None).undeclare()
                     assert succeeds(session, f"odgm/@cmd/default/0/{name}?op=put", "value", DEADLINE)
                     until(lambda events=events: events)
+
+
+def test_packs_of_events_need_a_role_for_the_whole_collection(tmp_path):
+    node = Node(tmp_path)
+    node.config["collections"] = [{"name": "default", "partitions": 1}]
+    transport = configure([node], tmp_path, "peer", "tls")
+    grant = {"collections": ["default"], "allow": ["read", "events"]}
+    node.config["access"]["roles"] = {"whole": [grant], "part": [grant | {"objects": ["a"]}]}
+    node.config["access"]["users"] |= {name: {"password": PASSWORD, "roles": [name]} for name in ("whole", "part")}
+    change = tuple[str, UInt64, UInt64, UInt64, UInt64, UInt64, bool, str, bytes, bytes]
+    packs = {(user, scope): [] for user in ("whole", "part") for scope in ("keys", "objects")}
+
+    def keys(*case):
+        return [it[0] for pack in packs[case] for it in z_deserialize(tuple[UInt8, list[change]], pack.payload)[1]]
+
+    with running([node]), ExitStack() as stack:
+        for (user, scope), received in packs.items():
+            login = {"auth": {"usrpwd": {"user": user, "password": PASSWORD}}}
+            session = stack.enter_context(connect(node.endpoint, transport=transport | login))
+            session.declare_subscriber(f"odgm/@ev/default/*/@pack/{scope}", received.append)
+            payloads(session, "odgm/default/0/a")
+        admin = stack.enter_context(connect(node.endpoint, transport=transport))
+        singles = heard(admin, "odgm/@ev/default/**")
+        for key in "a", "a/entry", "b":
+            assert succeeds(admin, f"odgm/@cmd/default/0/{key}?op=put", key, DEADLINE)
+        until(lambda: keys("whole", "keys") == ["a", "a/entry", "b"] == singles)
+        until(lambda: keys("whole", "objects") == ["a", "b"])
+        assert keys("part", "keys") == keys("part", "objects") == []
+
+
+def test_a_watch_subscribes_to_single_events_if_access_rules_keep_packs_away(tmp_path):
+    node = Node(tmp_path)
+    node.config["collections"] = [{"name": "default", "partitions": 1}]
+    rule = {"id": "packs", "permission": "deny", "messages": ["put"], "key_exprs": ["odgm/@ev/**/@pack/*"]}
+    policy = {"rules": [rule], "subjects": [{"id": "all"}], "policies": [{"rules": ["packs"], "subjects": ["all"]}]}
+    node.config["zenoh"]["config"] = {"access_control": {"enabled": True, "default_permission": "allow", **policy}}
+    with running([node]), connect(node.endpoint) as session:
+        packs, singles = (session.declare_publisher(f"odgm/@ev/default/0/{key}") for key in ("@pack/keys", "a"))
+        watch = node.command("watch", "default")
+        try:
+            until(lambda: packs.matching_status.matching)
+            assert not singles.matching_status.matching
+            until(lambda: node.run("put", "default/a", "1") and singles.matching_status.matching)
+        finally:
+            watch.kill()
+            watch.communicate()

@@ -414,7 +414,12 @@ impl Resumed<'_> {
         let outcome = match (track, reply) {
             (None, _) => Ok(()),
             (Some((partition, track)), Ok((reply, end))) => {
+                let (was_current, ready) = (track.synced.is_some(), self.ready.len());
                 track.replied(reply, end, &mut self.ready);
+                if was_current && self.ready.len() > ready {
+                    let Selected { collection, pattern, .. } = &self.pages.selected;
+                    self.pages.client.avoid_packs(&mut self.live, collection, pattern);
+                }
                 self.advanced.push(partition);
                 Ok(())
             }

@@ -47,6 +47,8 @@ pub struct Watch {
     events: mpsc::Receiver<Sample>,
     /// The events of the last pack that have not been returned.
     unpacked: VecDeque<Event>,
+    /// Until the first pack arrives, the keys of the same events without packs.
+    plain: Option<KeyExpr<'static>>,
     /// The size of the samples in `events`.
     queued_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicBool>,
@@ -120,7 +122,19 @@ impl GridClient {
         let packs = event_packs::key(&key_of("*")?, scope);
         let watch = self.subscribe(packs, collection, pattern)?;
         // The same roles allow both, and an error should name what the caller has asked for.
-        Ok(Watch { unchecked: Some((self.permissions.clone(), key)), ..watch })
+        Ok(Watch { unchecked: Some((self.permissions.clone(), key.clone())), plain: Some(key), ..watch })
+    }
+
+    /// Subscribes to the single events instead, if a watch has missed changes and never received a pack. The access rules
+    /// of a router may allow only those.
+    pub(super) fn avoid_packs(&self, watch: &mut Watch, collection: &CollectionName, pattern: &str) {
+        if watch.events.is_empty()
+            && let Some(key) = watch.plain.take()
+            && let Ok(plain) = self.subscribe(key, collection, pattern)
+        {
+            let monitored = std::mem::take(&mut watch.monitored);
+            *watch = Watch { monitored, unchecked: watch.unchecked.take(), ..plain };
+        }
     }
 
     fn subscribe(&self, key: KeyExpr<'static>, collection: &CollectionName, pattern: &str) -> Result<Watch> {
@@ -144,6 +158,7 @@ impl GridClient {
             keys: self.options.keys.clone(),
             events,
             unpacked: VecDeque::new(),
+            plain: None,
             queued_bytes,
             lost,
             seen: HashMap::new(),
@@ -226,6 +241,7 @@ impl Watch {
             let Some(mut sample) = self.events.recv().await else { return Ok(None) };
             self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
             if let Some(partition) = event_packs::partition_of(&sample.key) {
+                self.plain = None;
                 self.unpacked.extend(unpack_in(partition, &sample)?);
                 continue;
             }
