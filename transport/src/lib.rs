@@ -16,6 +16,7 @@ pub mod endpoint;
 pub mod error;
 mod features;
 pub mod held_port;
+mod key_expr;
 pub mod link;
 pub mod login;
 pub mod node_identity;
@@ -47,4 +48,4 @@ pub use ::zenoh::key_expr::{KeyExpr, OwnedKeyExpr, keyexpr};
 pub use error::{Error, Result};
 pub use session::Session;
 
-pub use self::zenoh::{canonize, intersects};
+pub use self::key_expr::{canonize, intersects};

@@ -5,8 +5,7 @@
 //! together would deliver each request twice. The zenoh ids tell which one applies, because they are all that the two
 //! sides know of each other before they connect.
 
-use crate::options::{Mode, SessionOptions};
-use crate::relay::Route;
+use crate::options::SessionOptions;
 
 /// Bits 64 to 95 of the ids of a node that splices.
 const MARK: u32 = 0x5b11_ce08;
@@ -21,17 +20,7 @@ pub(crate) fn joins(one: u128, other: u128) -> bool {
 }
 
 impl SessionOptions {
-    /// Returns whether a client session in `peer` mode can be spliced with those of all other nodes. Its id must then
-    /// follow that of a [marked](SessionOptions::marked_for_splicing) session.
-    pub fn can_splice_peers(&self) -> bool {
-        let settings = self.settings();
-        self.mode == Mode::Peer
-            && ["id", "connect", "gateway"].iter().all(|key| settings.get(key).is_none())
-            && settings.flag("transport/unicast/lowlatency") != Some(true)
-            && self.connect.iter().all(|to| !to.starts_with("udp/") && Route::parse(to).is_some())
-    }
-
-    /// Gives the session between the nodes an id that announces this.
+    /// Gives the session between the nodes an id that announces that its node splices.
     #[must_use]
     pub fn marked_for_splicing(mut self) -> Self {
         let random = uuid::Uuid::new_v4().as_u128() & !(u128::from(u32::MAX) << 64);

@@ -39,7 +39,6 @@ use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
 use self::workarounds::dialing::{Dialer, is_dialed_by_zenoh};
 use self::workarounds::follower::{Follower, is_same, replacement, sibling};
-pub use self::workarounds::key_expr::{canonize, intersects};
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
 use self::workarounds::presence;
@@ -47,6 +46,7 @@ pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_ru
 pub(crate) use self::workarounds::time_range::parse as parse_time_range;
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
+pub use crate::key_expr::{canonize, intersects};
 use crate::login::CERTIFICATE_USER;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;

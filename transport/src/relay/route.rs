@@ -213,6 +213,18 @@ pub(crate) fn single_stream(endpoint: &str) -> String {
     format!("{locator}{}{SINGLE_STREAM}{config}", if metadata.is_some() { ';' } else { '?' })
 }
 
+impl SessionOptions {
+    /// Returns whether a client session in `peer` mode can be spliced with those of all other nodes. Its id must then
+    /// follow that of a [marked](SessionOptions::marked_for_splicing) session.
+    pub fn can_splice_peers(&self) -> bool {
+        let settings = self.settings();
+        self.mode == Mode::Peer
+            && ["id", "connect", "gateway"].iter().all(|key| settings.get(key).is_none())
+            && settings.flag("transport/unicast/lowlatency") != Some(true)
+            && self.connect.iter().all(|to| !to.starts_with("udp/") && Route::parse(to).is_some())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -2,10 +2,10 @@
 //! when zenoh is upgraded, until every cause has been checked again.
 //!
 //! The [relay](crate::relay) replaces zenoh's TLS and QUIC links. It is also a feature, and has its own folder.
+//! [`key_expr`](crate::key_expr) is outside as well, because the relay uses it.
 
 pub(super) mod dialing;
 pub(super) mod follower;
-pub(super) mod key_expr;
 pub(super) mod large;
 mod linger;
 pub(super) mod links;

@@ -15,6 +15,7 @@ mod answering;
 mod backlog;
 mod deletes;
 mod earlier;
+mod earlier_names;
 pub(super) mod inbox;
 mod known;
 mod probes;

@@ -13,8 +13,8 @@ use zenoh::internal::runtime::{DynamicRuntime, Runtime, ZRuntime};
 use zenoh::{Session, Wait};
 use zenoh_protocol::core::ZenohIdProto;
 
-use super::key_expr::canonize;
 use super::links::TransportGuard;
+use crate::canonize;
 use crate::relay::protection::branches::{self, BRANCHES_KEY};
 use crate::relay::protection::{Leftovers, Protection};
 

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
 use super::deletes::RecentDeletes;
-use super::earlier::Earlier;
+use super::earlier_names::Earlier;
 use super::probes::Probes;
 use super::publishers::Publishers;
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};

@@ -9,7 +9,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Declaration, PublisherId, Sample, Source};
 use odgm_transport::{KeyExpr, Session};
 
-use super::earlier::Earlier;
+use super::earlier_names::Earlier;
 use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};

@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::answering;
-use super::earlier::{Earlier, EarlierGet};
+use super::earlier::EarlierGet;
+use super::earlier_names::Earlier;
 use super::inbox::{CaptureInbox, Get};
 use super::wanted::Wanted;
 use crate::Error;

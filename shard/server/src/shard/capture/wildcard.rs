@@ -5,7 +5,7 @@ use std::sync::Arc;
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_transport::{KeyExpr, intersects};
 
-use super::earlier::Earlier;
+use super::earlier_names::Earlier;
 use super::sample::{Arrival, HeldSample};
 use crate::Result;
 use crate::cluster::capture::Capture;
