@@ -219,7 +219,8 @@ def test_a_robot_is_not_synced_with_a_collection_that_has_lost_its_keys(tmp_path
         until(lambda: not confirms())
 
 
-def test_a_comparison_moves_a_job_that_was_created_again_to_the_back(tmp_path, node, grid, name) -> None:
+@pytest.mark.parametrize("partitions", [(), ("2", "1")], ids=["plain", "repartitioned"])
+def test_a_comparison_moves_a_job_that_was_created_again_to_the_back(tmp_path, node, grid, name, partitions) -> None:
     jobs = grid.create_collection(name, partitions=1, events={"enabled": False})
     with started(spare := Node(tmp_path, "spare")) as there:
         node.set_site(spare.endpoint)
@@ -230,6 +231,8 @@ def test_a_comparison_moves_a_job_that_was_created_again_to_the_back(tmp_path, n
         jobs.claim().finish()
         for key in "d", "c", "c/note", "e":
             jobs.put(key, 1)
+        for count in partitions:
+            node.run("collection", "repartition", name, count)
         node.run("mirror", name, "--to", "site", "--standby", "--once")
         spare.run("collection", "promote", name)
         copy = there.collection(name)

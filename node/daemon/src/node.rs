@@ -416,7 +416,7 @@ async fn join_cluster(
         let following = async {
             tokio::join!(port.follow_captures(records, &node.access), port.follow_departure(&node.access))
         };
-        node.member.stop.run_until_cancelled(following).await
+        node.member.stop.run_until_cancelled(Box::pin(following)).await
     });
 
     let initial = membership.initial_members.clone();

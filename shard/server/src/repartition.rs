@@ -16,6 +16,7 @@ pub use self::tracker::ChangeTracker;
 use odgm_shard_protocol::object::{ObjectKey, Partition, Partitioner, Value};
 use odgm_shard_protocol::protocol::ShardAddress;
 
+use crate::cluster::program::CLAIM_TOKENS;
 use crate::replication::{MaintainedBy, ShardState};
 use crate::state::counters::{Counters, Mirrored, read_counters};
 use crate::state::handoff::{MovedKey, Progress};
@@ -45,6 +46,8 @@ pub struct Source {
     next_outcome: u64,
     /// The gate when all new partitions were last sent a handoff.
     announced: Option<Gate>,
+    /// Whether all nodes understand [`MovedKey::JOB`].
+    knows_jobs: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -108,6 +111,7 @@ impl Source {
             scanned: 0,
             next_outcome: 0,
             announced: None,
+            knows_jobs: false,
         }
     }
 
@@ -115,6 +119,13 @@ impl Source {
     #[must_use]
     pub fn partitioned_by(mut self, partitioner: Partitioner) -> Self {
         self.partitioner = partitioner;
+        self
+    }
+
+    /// Sets the cluster format that all nodes have.
+    #[must_use]
+    pub fn with_formats(mut self, formats: u32) -> Self {
+        self.knows_jobs = formats >= CLAIM_TOKENS;
         self
     }
 
@@ -183,7 +194,10 @@ impl Source {
             keys.iter_mut().try_for_each(|moved| mark_mirrored(&view, mirrored, moved))?;
         }
         keys.extend(jobs_among(&view, &keys)?);
-        let handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
+        let mut handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
+        if self.knows_jobs && view.is_queue()? {
+            handoffs.iter_mut().for_each(|(_, handoff)| mark_queue(handoff));
+        }
         Ok(Round { handoffs, is_complete, mark: is_exact.then(|| Mark::of(&view)).transpose()? })
     }
 
@@ -307,6 +321,15 @@ fn jobs_among(view: &ObjectView, keys: &[MovedKey]) -> Result<Vec<MovedKey>> {
         }));
     }
     Ok(jobs)
+}
+
+/// Keeps the new partition a queue even if none of its jobs has been delivered. The first object's row is replaced anyway.
+fn mark_queue(handoff: &mut Handoff) {
+    if let Some(MovedKey { key, .. }) = handoff.keys.first() {
+        handoff
+            .keys
+            .insert(0, MovedKey { key: key.clone(), value: None, numbers: Some((0, 0, MovedKey::JOB)) });
+    }
 }
 
 fn current(view: &ObjectView, key: ObjectKey) -> Result<MovedKey> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::ShardAddress;
+use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::repartition::Repartition;
 use odgm_shard_server::repartition::Source;
 use odgm_shard_server::state::Handoff;
@@ -59,8 +60,10 @@ impl Sender {
         let (state, tracker) = (self.running.replica.state.clone(), self.running.tracker.clone());
         let (old, partitions) = (self.old.clone(), self.target.shards.len() as u32);
         let partitioner = self.running.object.partitioner();
+        let formats = common_formats(&self.repartitions.member.records());
         let mut source = blocking(move || {
-            Ok(Source::new(state, tracker, &old, partitions, rand::random()).partitioned_by(partitioner))
+            let source = Source::new(state, tracker, &old, partitions, rand::random());
+            Ok(source.partitioned_by(partitioner).with_formats(formats))
         })
         .await?;
         let mut is_first = true;

@@ -94,7 +94,7 @@ impl Subscriber {
             DeclareBody::DeclareKeyExpr(key) => {
                 let keys = self.resolve(&key.wire_expr, Mapping::Sender);
                 // zenoh keeps the first meaning of an id.
-                self.theirs.entry(key.id).or_insert(keys.unwrap_or_default());
+                self.theirs.entry(key.id).or_insert_with(|| keys.unwrap_or_default());
             }
             DeclareBody::UndeclareKeyExpr(key) => drop(self.theirs.remove(&key.id)),
             DeclareBody::DeclareSubscriber(subscriber) => {
