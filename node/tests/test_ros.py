@@ -361,8 +361,10 @@ def test_a_live_publisher_hides_no_frames_of_others(robot: list[str], node: Node
                 until(lambda: late("history", "series/tf_static", 3) == ["camera", "wheel3", "wheel4"])
 
 
-@pytest.mark.parametrize("topic", ["latched/map", "series/map"])
-def test_a_deleted_map_stays_deleted_without_a_history(robot: list[str], tmp_path: Path, topic: str) -> None:
+@pytest.mark.parametrize("topic, partitions", [("latched/map", ""), ("series/map", ""), ("latched/map", "3")])
+def test_a_deleted_map_stays_deleted_without_a_history(
+    robot: list[str], tmp_path: Path, topic: str, partitions: str
+) -> None:
     [node] = joined([Node(tmp_path)])
     node.config["collections"] = [it | {"events": {"enabled": False}} for it in COLLECTIONS]
     collection = topic.partition("/")[0]
@@ -370,10 +372,13 @@ def test_a_deleted_map_stays_deleted_without_a_history(robot: list[str], tmp_pat
         with running([node]):
             store(node, ros, topic, "old")
             node.run("delete", f"{collection}/{key_of(topic)}")
+            if partitions:
+                node.run("collection", "repartition", collection, partitions)
         ros("observe", topic)
         with running([node]):
             recover_after(robot, node, ros, topic, "other")
             until(lambda: node.count("odgm_capture_stored_total", collection) == 1)
+            assert node.run("get", f"{collection}/{key_of(topic)}")["version"] == 1
             node.run("delete", f"{collection}/{key_of(topic)}")
         ros("publish", topic, "new")
         with running([node]):

@@ -194,6 +194,9 @@ impl Source {
             keys.iter_mut().try_for_each(|moved| mark_mirrored(&view, mirrored, moved))?;
         }
         keys.extend(jobs_among(&view, &keys)?);
+        if is_final {
+            keys.extend(view.moved_topic_marks()?);
+        }
         let mut handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
         if self.knows_jobs && view.is_queue()? {
             handoffs.iter_mut().for_each(|(_, handoff)| mark_queue(handoff));
@@ -325,7 +328,7 @@ fn jobs_among(view: &ObjectView, keys: &[MovedKey]) -> Result<Vec<MovedKey>> {
 
 /// Keeps the new partition a queue even if none of its jobs has been delivered. The first object's row is replaced anyway.
 fn mark_queue(handoff: &mut Handoff) {
-    if let Some(MovedKey { key, .. }) = handoff.keys.first() {
+    if let Some(MovedKey { key, .. }) = handoff.keys.first().filter(|it| !it.is(MovedKey::TOPIC_MARK)) {
         handoff
             .keys
             .insert(0, MovedKey { key: key.clone(), value: None, numbers: Some((0, 0, MovedKey::JOB)) });

@@ -94,6 +94,13 @@ impl MovedKey {
     pub const OUTDATED: u64 = 1 << 60;
     /// The version of an item that is no key, but has the state of its object in the work queue as its payload.
     pub const JOB: u64 = 1 << 59;
+    /// The version of an item that is no key, but a mark of its topic: the payload is the kind, with the mark's time.
+    pub const TOPIC_MARK: u64 = 1 << 58;
+
+    /// Returns whether this item has such a version.
+    pub fn is(&self, kind: u64) -> bool {
+        self.numbers.is_some_and(|(.., version)| version == kind)
+    }
 
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {

@@ -16,7 +16,7 @@ use crate::state::coordination::Queue;
 use crate::state::counters::Mirrored;
 use crate::state::handoff::{Handoff, MovedKey, Progress, Verdict};
 use crate::state::layout::{self, Head, Stored};
-use crate::state::{Done, Mode, Refusal, job, outdated};
+use crate::state::{Done, Mode, Refusal, job, outdated, topic_marks};
 
 fn progress_key(source: Partition) -> Bytes {
     [&b"r"[..], &source.0.to_be_bytes()].concat().into()
@@ -44,7 +44,11 @@ impl Executor<'_, '_> {
             counters.commit_time = counters.commit_time.max(commit_time);
         }
         for moved in handoff.keys {
-            self.adopt_key(moved, handoff.clock.map(|(_, commit_time)| commit_time))?;
+            if moved.is(MovedKey::TOPIC_MARK) {
+                topic_marks::adopt(self.overlay, &moved);
+            } else {
+                self.adopt_key(moved, handoff.clock.map(|(_, commit_time)| commit_time))?;
+            }
         }
         Ok(Ok(done))
     }
