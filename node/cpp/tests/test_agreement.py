@@ -289,3 +289,24 @@ def test_caches_show_whole_transactions(node, grid, pattern, retained):
         while not writing.done():
             transfers()
         until(lambda: transfers() == [100, 100])
+
+
+def test_names_in_the_earlier_spelling_are_answered_while_they_are_put_and_not_after_a_dropped_sample(node, grid):
+    root, things = uuid.uuid4().hex[:8], create(grid, partitions=4, limits={"value_bytes": "64KiB"})
+    names = [f"{root}/k{number}" for number in range(300)]
+    things.put_many(dict.fromkeys([*names, f"{root}/large"], "earlier"))
+    (patch := node.directory / f"{root}.json").write_text(json.dumps({"capture": [{"keys": f"{root}/**"}]}))
+    node.run("collection", "update", things.name, "--file", str(patch))
+
+    def answered(selector):
+        return {str(reply.ok.key_expr) for reply in grid.session.get(selector, timeout=60) if reply.ok}
+
+    until(lambda: len(answered(f"{root}/*")) == len(names) + 1)
+    replies = grid.session.get(f"{root}/k$*", consolidation=zenoh.ConsolidationMode.NONE, timeout=60)
+    found = {str(replies.recv().ok.key_expr)}
+    for name in names:
+        grid.session.put(name, "later", congestion_control=zenoh.CongestionControl.BLOCK)
+    assert found | {str(reply.ok.key_expr) for reply in replies} == set(names)
+    grid.session.put(f"{root}/large", bytes(100_000), congestion_control=zenoh.CongestionControl.BLOCK)
+    until(lambda: not answered(f"{root}/large"))
+    assert not answered(f"{root}/l$*") and things.get(f"{root}/large").text == "earlier"

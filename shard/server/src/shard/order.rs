@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use odgm_shard_protocol::object::ObjectKey;
 use odgm_shard_protocol::protocol::Refusal;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -32,6 +33,11 @@ impl WriteOrder {
     /// Returns whether a command that is not applied yet may make an object claimable.
     pub(super) fn may_bring_work(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0
+    }
+
+    /// See [`CaptureInbox::dropped_at`].
+    pub(super) fn dropped_at(&self, key: &ObjectKey) -> Option<u64> {
+        self.inbox.get()?.dropped_at(key)
     }
 
     /// See [`CaptureInbox::admit_command`].

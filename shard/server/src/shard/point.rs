@@ -10,6 +10,7 @@ use super::refusal;
 use super::request::PointRead;
 use super::transfer::reply_to;
 use crate::containment::planted_panic;
+use crate::ntp::unix_ms;
 use crate::runtime::Runtime;
 use crate::state::{ObjectView, Record};
 
@@ -60,7 +61,13 @@ impl<R: Runtime> RequestHandler<R> {
                     Ok(Some(sample)) => Ok(sample),
                     Ok(None) if point.missing_empty => return drop(query),
                     Ok(None) => match view.head(&point.key.object) {
-                        Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+                        Ok(head) => {
+                            let absent = not_found(head.map_or(0, |head| head.entries));
+                            Err(match self.order.dropped_at(&point.key) {
+                                Some(time) => absent.with("dropped_unix_ms", unix_ms(time)),
+                                None => absent,
+                            })
+                        }
                         Err(error) => Err(refusal::of(error)),
                     },
                     Err(error) => {

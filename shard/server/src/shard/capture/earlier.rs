@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::inbox::{CaptureInbox, Get};
 use super::wanted::parameter;
 use crate::cluster::capture::Capture;
+use crate::ntp::unix_ms;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
 
@@ -28,6 +29,9 @@ pub(super) struct EarlierRead {
     stored: ObjectKey,
     earlier: ObjectKey,
     parameters: String,
+    arrived: u64,
+    /// Whether the earlier key had a value when the get began.
+    is_listed: bool,
 }
 
 /// What a get reads from the earlier keys of its names.
@@ -36,6 +40,8 @@ pub(super) struct EarlierGet {
     inbox: Arc<CaptureInbox>,
     capture: Arc<Capture>,
     parameters: String,
+    arrived: u64,
+    is_wild: bool,
 }
 
 impl EarlierGet {
@@ -45,6 +51,8 @@ impl EarlierGet {
             inbox: inbox.clone(),
             capture: get.capture.clone(),
             parameters: parameter(&get.query, "at").map(|at| format!("at={at}")).unwrap_or_default(),
+            arrived: get.arrived,
+            is_wild: get.key.is_none(),
         })
     }
 
@@ -56,6 +64,8 @@ impl EarlierGet {
             capture: self.capture.clone(),
             name: name.clone(),
             parameters: self.parameters.clone(),
+            arrived: self.arrived,
+            is_listed: self.is_wild,
         })
     }
 
@@ -77,24 +87,30 @@ impl EarlierRead {
         handler: &RequestHandler<R>,
         session: &Arc<dyn Session>,
     ) -> Option<Reply> {
-        let found = match self.read(handler, session, &self.earlier).await {
-            Ok(found) => found,
-            refused => return (!is_absent(&refused)).then_some(refused),
-        };
-        let written = found.timestamp?.time;
-        let is_gone = !self.capture.would_keep(written, R::wall_clock())
-            || self.inbox.deletes.cover(&self.name, written, R::uptime());
-        if is_gone && self.parameters.is_empty() {
-            return None;
+        let earlier = self.read(handler, session, &self.earlier).await;
+        if earlier.is_err() && !(self.is_listed && absence(&earlier).is_some()) {
+            return absence(&earlier).is_none().then_some(earlier);
         }
-        // The get has also returned nothing if the captured value is withdrawn.
         let current = self.read(handler, session, &self.stored).await;
-        if !is_absent(&current) {
-            return current.err().map(Err);
-        }
+        let found = match absence(&current) {
+            Some(absent) => earlier.ok().filter(|found| self.stands_in::<R>(found, &absent))?,
+            None if current.is_err() => return Some(current),
+            // The read of the captured keys has sent an older value, or found it withdrawn. It may have missed a newer one.
+            None => current.ok().filter(|it| it.timestamp.is_some_and(|at| at.time > self.arrived))?,
+        };
         let attachment = Attachment::decode(found.attachment.as_ref()?)?.user;
         let attachment = Some(attachment).filter(|bytes| !bytes.is_empty());
         Some(Ok(Sample { key: self.name.clone(), attachment, ..found }))
+    }
+
+    /// Returns whether the value of the earlier key is still that of the name, whose captured key is `absent`.
+    fn stands_in<R: Runtime>(&self, found: &Sample, absent: &Refusal) -> bool {
+        let Some(written) = found.timestamp.map(|at| at.time) else { return false };
+        let dropped_ms = absent.facts.get("dropped_unix_ms").and_then(|time| time.as_u64());
+        !self.parameters.is_empty()
+            || (self.capture.would_keep(written, R::wall_clock())
+                && !self.inbox.deletes.cover(&self.name, written, R::uptime())
+                && dropped_ms < Some(unix_ms(written)))
     }
 
     async fn read<R: Runtime>(
@@ -116,6 +132,6 @@ impl EarlierRead {
     }
 }
 
-fn is_absent(reply: &Reply) -> bool {
-    reply.as_ref().err().and_then(Refusal::decode).is_some_and(|refusal| refusal.code == Code::NotFound)
+fn absence(reply: &Reply) -> Option<Refusal> {
+    reply.as_ref().err().and_then(Refusal::decode).filter(|refusal| refusal.code == Code::NotFound)
 }

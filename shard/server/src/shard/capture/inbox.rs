@@ -62,6 +62,8 @@ pub(super) struct Get {
     pub(super) key: Option<ObjectKey>,
     /// Whether an advanced subscriber asks for history.
     pub(super) is_for_subscriber: bool,
+    /// The wall clock at its arrival, NTP64.
+    pub(super) arrived: u64,
     pub(super) _reservation: Reservation,
 }
 
@@ -229,6 +231,11 @@ impl CaptureInbox {
 
     pub(super) fn note_delete(&self, names: &KeyExpr<'static>) {
         self.deletes.add(names.clone(), (self.now)());
+    }
+
+    /// Returns the wall clock, NTP64, at which this replica has dropped a sample that would have replaced an earlier key.
+    pub(in crate::shard) fn dropped_at(&self, key: &ObjectKey) -> Option<u64> {
+        self.withdrawn.dropped_at(key)
     }
 
     /// See [`Capture::earlier_key`].

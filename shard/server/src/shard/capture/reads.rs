@@ -70,6 +70,7 @@ impl<R: Runtime> RequestHandler<R> {
                 keys,
                 key,
                 is_for_subscriber,
+                arrived: R::wall_clock(),
                 _reservation,
             }),
             None => self.refuse(Plane::Data, query, refusal::busy("too many requests in flight")),

@@ -86,15 +86,17 @@ impl<R: Runtime> StreamedGet<R> {
         };
         let earlier = earlier.filter(|_| !is_wild || !spellings.is_empty());
         let first = move || match (self.send_stored(), earlier) {
-            (Ok(has_replied), Some(earlier)) if is_wild || !has_replied => Some((Arc::new(self), earlier)),
+            (Ok((view, has_replied)), Some(earlier)) if is_wild || !has_replied => {
+                Some((Arc::new(self), Arc::new(view), earlier))
+            }
             (outcome, _) => {
                 self.finish(outcome.map(drop));
                 None
             }
         };
-        let Some((this, earlier)) = R::blocking(first).await else { return };
+        let Some((this, view, earlier)) = R::blocking(first).await else { return };
         let outcome = match is_wild {
-            true => this.search(session, &earlier, spellings).await,
+            true => this.search(session, &earlier, view, spellings).await,
             false => this.send_earlier(session, &earlier, vec![name]).await,
         };
         R::blocking(move || this.finish(outcome)).await;
@@ -113,15 +115,15 @@ impl<R: Runtime> StreamedGet<R> {
         }
     }
 
-    /// Returns whether there was any reply. Blocks.
-    fn send_stored(&self) -> Result<bool, Refusal> {
+    /// Returns what was read, and whether there was any reply. Blocks.
+    fn send_stored(&self) -> Result<(ObjectView, bool), Refusal> {
         let (view, has_replied) = (self.view()?, Cell::new(false));
         let reply = |reply| {
             has_replied.set(true);
             self.replies.send(reply).is_ok()
         };
         contain(|| self.handler.send_captured(&view, &self.wanted, &reply, &|| self.check()))??;
-        Ok(has_replied.get())
+        Ok((view, has_replied.get()))
     }
 
     /// Answers a wildcard from the earlier keys of this partition.
@@ -129,14 +131,14 @@ impl<R: Runtime> StreamedGet<R> {
         self: &Arc<Self>,
         session: &Arc<dyn Session>,
         get: &EarlierGet,
+        view: Arc<ObjectView>,
         spellings: Vec<Earlier>,
     ) -> Result<(), Refusal> {
         for spelling in spellings.into_iter().map(Arc::new) {
             let mut after = None;
             loop {
-                let (this, spelling) = (self.clone(), spelling.clone());
+                let (this, spelling, view) = (self.clone(), spelling.clone(), view.clone());
                 let search = move || {
-                    let view = this.view()?;
                     let names = this.check().and_then(|()| spelling.next_names(&view, &mut after));
                     let names = names.map_err(refusal::of)?.into_iter();
                     Ok((names.filter(|name| this.wanted.includes(name)).collect(), after))

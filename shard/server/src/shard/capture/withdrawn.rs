@@ -36,31 +36,47 @@ pub struct Withdrawal {
 
 /// The keys that this replica has withdrawn, until they are written again. In a series, a key has no entry.
 #[derive(Debug, Default)]
-pub(super) struct Withdrawn(Mutex<BTreeMap<ObjectKey, DropReason>>);
+pub(super) struct Withdrawn {
+    keys: Mutex<BTreeMap<ObjectKey, DropReason>>,
+    /// When samples of keys without a value were dropped, NTP64. Their [earlier keys](Capture::earlier_key) may have one.
+    dropped: Mutex<BTreeMap<ObjectKey, u64>>,
+}
 
 impl Withdrawn {
     pub(super) fn insert(&self, key: ObjectKey, reason: DropReason) {
-        let mut keys = self.0.lock().unpoisoned();
+        let mut keys = self.keys.lock().unpoisoned();
         if keys.len() < MAX_KEYS {
             keys.insert(key, reason);
         }
     }
 
+    pub(super) fn note_dropped(&self, key: ObjectKey, time: u64) {
+        let mut dropped = self.dropped.lock().unpoisoned();
+        if dropped.len() == MAX_KEYS {
+            dropped.pop_first();
+        }
+        dropped.insert(key, time);
+    }
+
+    pub(super) fn dropped_at(&self, key: &ObjectKey) -> Option<u64> {
+        self.dropped.lock().unpoisoned().get(key).copied()
+    }
+
     pub(super) fn remove(&self, key: &ObjectKey) {
-        self.0.lock().unpoisoned().remove(key);
+        self.keys.lock().unpoisoned().remove(key);
     }
 
     pub(super) fn contains(&self, key: &ObjectKey) -> bool {
-        self.0.lock().unpoisoned().contains_key(key)
+        self.keys.lock().unpoisoned().contains_key(key)
     }
 
     pub(super) fn retain(&self, is_kept: impl Fn(&ObjectKey) -> bool) {
-        self.0.lock().unpoisoned().retain(|key, _| is_kept(key));
+        self.keys.lock().unpoisoned().retain(|key, _| is_kept(key));
     }
 
     /// Forgets the keys that have a new value.
     pub(super) fn apply(&self, changes: &[Change], held_key: impl Fn(&ObjectKey) -> ObjectKey) {
-        let mut keys = self.0.lock().unpoisoned();
+        let mut keys = self.keys.lock().unpoisoned();
         for change in changes {
             if !keys.is_empty() && change.kind != ChangeKind::Delete {
                 let key = held_key(&change.key);
@@ -73,7 +89,7 @@ impl Withdrawn {
 
     /// Returns the keys whose samples may be accepted later, without a change of the limits.
     pub(super) fn retryable(&self) -> Vec<ObjectKey> {
-        let keys = self.0.lock().unpoisoned();
+        let keys = self.keys.lock().unpoisoned();
         keys.iter()
             .filter(|(_, reason)| **reason != DropReason::InvalidValue)
             .map(|(key, _)| key.clone())
@@ -82,7 +98,7 @@ impl Withdrawn {
 
     /// Returns the first key with its reason, and the number of keys.
     pub(super) fn first(&self) -> Option<(ObjectKey, DropReason, usize)> {
-        let keys = self.0.lock().unpoisoned();
+        let keys = self.keys.lock().unpoisoned();
         keys.first_key_value().map(|(key, reason)| (key.clone(), *reason, keys.len()))
     }
 }

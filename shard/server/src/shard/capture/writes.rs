@@ -144,7 +144,12 @@ impl<R: Runtime> RequestHandler<R> {
         let (mut steps, mut hidden, mut keys) = (Vec::new(), Vec::new(), Vec::new());
         for (number, reason, step, key) in planned.await {
             match step {
-                Ok(None) => written.drop(number, reason),
+                Ok(None) => {
+                    written.drop(number, reason);
+                    if inbox.capture_of(&key).is_some_and(|(_, name)| inbox.earlier_key(&name).is_some()) {
+                        inbox.withdrawn.note_dropped(key, now);
+                    }
+                }
                 Ok(Some(marker)) if reason != DropReason::Throttled => {
                     match marker {
                         Marker::Hidden(time) => hidden.push((key.clone(), time)),
