@@ -61,8 +61,11 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_from_a_snapsh
     // Pin the leader: another leader with a complete log would not send a snapshot.
     cluster[leader].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{leader}")]);
     cluster[behind].kill();
-    fill(&client, "default", (0..bulk).map(|n| (format!("bulk{n}"), value(n, 1 << 20)))).await;
     let log = || cluster[leader].shard("default").unwrap()["log"].clone();
+    // A purge may end within the entries that the follower has.
+    let reached = log()["last"].as_u64().unwrap();
+    let is_behind_the_log = || log()["purged"].as_u64() > Some(reached);
+    fill(&client, "default", (0..bulk).map(|n| (format!("bulk{n}"), value(n, 1 << 20)))).await;
     // On a busy machine, many writes share one log entry, and the log is retained for a follower that is only
     // a few entries behind.
     for _ in 0..10 {
@@ -70,14 +73,14 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_from_a_snapsh
         cluster[leader].done(&["shard", "snapshot", "default/0"]);
         // The log is purged a moment later.
         let begun = Instant::now();
-        while log()["purged"].is_null() && begun.elapsed() < Duration::from_secs(5) {
+        while !is_behind_the_log() && begun.elapsed() < Duration::from_secs(5) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        if !log()["purged"].is_null() {
+        if is_behind_the_log() {
             break;
         }
     }
-    assert!(!log()["purged"].is_null(), "the log was not purged: {}", log());
+    assert!(is_behind_the_log(), "the log was not purged: {}", log());
 
     let counter = Arc::new(Counter::default());
     let writer = counter.write(Client::connect(cluster[leader].endpoint()).await);
