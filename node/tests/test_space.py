@@ -301,6 +301,8 @@ def test_a_burst_is_refused_only_when_the_disk_is_full(tmp_path: Path) -> None:
         grid.session.delete("odgm/things/0/plain15", congestion_control=block)
         with ThreadPoolExecutor(24) as pool:
             list(pool.map(lambda number: things.put(f"tile{number}", value), range(24)))
+            # Samples are written in rounds, and the last one may be behind these puts. A plain get waits for it.
+            assert [bytes(reply.ok.payload) == value for reply in grid.session.get("camera/15", timeout=30)] == [True]
             assert things.get("camera/15") and (things.count(), things.get("plain15")) == (1 + 16 + 15 + 24, None)
             assert "nearly full" not in (node.directory / "log").read_text()
             with pytest.raises(odgm.ReadOnly):
