@@ -88,18 +88,21 @@ async fn each_replica_maintains_its_own_history_and_indexes_including_merged_cha
 async fn keys_expire_once_on_each_side_of_a_network_partition_and_never_reappear() {
     for kind in DIVERGENT {
         let grid = Grid::start(kind, 3).await;
-        let told = watch::Sender::new(Settings::default());
-        let shards: Vec<_> = (1..=3).map(|node| grid.answer(node, told.subscribe())).collect();
         let state = grid.state(1);
         state.write(put("stays", "1")).await.unwrap();
-        for path in ["o", "o/e", "touched"] {
-            state.write(lasting(path, 4000)).await.unwrap();
+        let paths = ["o", "o/e", "touched"];
+        for path in paths {
+            state.write(lasting(path, 1)).await.unwrap();
         }
-        grid.until("all have it", |grid| (1..=3).all(|node| is_there(grid, node, "touched"))).await;
+        let has_all = |grid: &Grid, node| paths.iter().all(|path| is_there(grid, node, path));
+        grid.until("all have them", |grid| (1..=3).all(|node| has_all(grid, node))).await;
         cut(&grid, 3, &[1, 2]).await;
         let touch = Operation::Touch { key: key("touched"), ttl_ms: None };
         let touched = grid.state(3).write(Command { rid: None, operation: touch }).await.unwrap();
         assert!(matches!(touched, Outcome::Done(_)), "{touched:?}");
+        // Nothing expires without the upkeep, however long the steps so far have taken.
+        let told = watch::Sender::new(Settings::default());
+        let shards: Vec<_> = (1..=3).map(|node| grid.answer(node, told.subscribe())).collect();
         grid.until("it ends on both sides", |grid| {
             (1..=3).all(|node| !is_there(grid, node, "o") && !is_there(grid, node, "o/e"))
                 && (1..=2).all(|node| !is_there(grid, node, "touched"))
