@@ -81,7 +81,7 @@ pub use succession::Departure;
 use odgm_shard_protocol::object::{CollectionName, Partition, Partitioner};
 use odgm_shard_protocol::protocol::{Keys, ReplyEncoder, ShardAddress};
 
-use self::declarations::KeyDeclarations;
+use self::declarations::{CapturedKeys, KeyDeclarations};
 use self::events::PublisherParts;
 use self::handler::RequestHandler;
 use self::horizon::ReadHorizon;
@@ -138,6 +138,7 @@ pub struct ObjectShard<R: Runtime> {
     session: Arc<dyn Session>,
     /// The worker stops when the declarations have dropped it.
     intake: Weak<Intake>,
+    captured: watch::Sender<CapturedKeys>,
     /// Undeclares all keys when cancelled.
     stop: CancellationToken,
     /// Aborts streamed replies when cancelled.
@@ -233,6 +234,7 @@ impl<R: Runtime> ObjectShard<R> {
         };
         let publisher = events.clone().run::<R>(publisher, abort.clone());
         let answers: Arc<AtomicBool> = Arc::default();
+        let captured = watch::Sender::default();
         let declarations = KeyDeclarations {
             encoder: encoder.clone(),
             session: session.clone(),
@@ -240,6 +242,7 @@ impl<R: Runtime> ObjectShard<R> {
             intake: intake.clone(),
             budget: parts.budget,
             limits: parts.limits,
+            captured: captured.subscribe(),
             events,
             metrics,
             election_timeout: parts.election_timeout,
@@ -258,6 +261,7 @@ impl<R: Runtime> ObjectShard<R> {
             handler,
             session,
             intake: Arc::downgrade(&intake),
+            captured,
             stop,
             abort,
             tasks,
@@ -328,7 +332,8 @@ impl<R: Runtime> ObjectShard<R> {
     /// and wait for the task before closing the shard.
     pub fn capture(&self, inbox: Arc<CaptureInbox>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         self.handler.order.follow(&inbox);
-        let task = capture::run(self.handler.clone(), self.session.clone(), inbox, stop);
+        let queries = capture::Queries { declared: self.captured.clone(), intake: self.intake.clone() };
+        let task = capture::run(self.handler.clone(), self.session.clone(), inbox, queries, stop);
         Box::pin(async move {
             if let Err(error) = R::spawn(task).await {
                 tracing::error!(%error, "capture task failed");

@@ -36,6 +36,6 @@ mod writes;
 
 pub use self::inbox::CaptureInbox;
 pub use self::router::{CaptureRouter, CapturingReplica};
-pub(super) use self::task::run;
+pub(super) use self::task::{Queries, run};
 pub(super) use self::topic_marks::deleted_topics;
 pub use self::withdrawn::Withdrawal;

@@ -7,7 +7,7 @@
 //! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to reply `UNAVAILABLE` |
 //! | any, until it stops, unless it is [withdrawn](ShardState::is_withdrawn) | [`@near`](super::near) |
 //!
-//! A replica whose [mode](crate::state::Mode) hides it from clients declares nothing.
+//! The queryables of its captures accompany data, `@cmd` and `@ev`. A replica whose [mode](crate::state::Mode) hides it from clients declares nothing.
 //!
 //! Declaring may block on the network, so it never runs on zenoh's receiving threads or on the runtime's
 //! threads.
@@ -32,6 +32,8 @@ use crate::replication::{Role, ShardState};
 use crate::runtime::Runtime;
 
 type Declared = Vec<Box<dyn Declaration>>;
+/// The queryables of a replica's captures, each key before its cache.
+pub(super) type CapturedKeys = Vec<(KeyExpr<'static>, QueryHandler)>;
 
 /// The keys that are declared in addition to `@near`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +53,7 @@ enum DeclaredKeys {
 struct Declarations {
     near: Declared,
     answering: Declared,
+    captured: Declared,
     samples: Declared,
     serving: Declared,
 }
@@ -64,6 +67,7 @@ pub(super) struct KeyDeclarations {
     pub(super) intake: Arc<Intake>,
     pub(super) budget: Arc<Budget>,
     pub(super) limits: watch::Receiver<Limits>,
+    pub(super) captured: watch::Receiver<CapturedKeys>,
     pub(super) events: Arc<EventManager>,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) election_timeout: Duration,
@@ -76,8 +80,8 @@ impl KeyDeclarations {
     pub(super) async fn run<R: Runtime>(self, stop: CancellationToken) {
         let refusal_delay = self.election_timeout * 2;
         let (mut status, mut limits) = (self.state.status(), self.limits.clone());
+        let mut captured = self.captured.clone();
         let mut declared = Declarations::default();
-
         let mut leaderless_since: Option<R::Instant> = None;
         let mut may_refuse = false;
         loop {
@@ -109,6 +113,9 @@ impl KeyDeclarations {
                 Role::Serving | Role::Following | Role::Leaderless => DeclaredKeys::None,
                 Role::Stopped => break,
             };
+            if captured.borrow_and_update().has_changed() {
+                undeclare::<R>(&mut declared.captured).await;
+            }
             let failed = !self.update::<R>(&mut declared, wanted, is_hidden).await;
             if role == Role::Serving {
                 self.intake.observe(term, true, R::uptime());
@@ -127,10 +134,14 @@ impl KeyDeclarations {
                     None => status.changed().await,
                 }
             };
-            let changed = R::select2(
-                changed,
-                R::select2(mode_changed(&mut limits, mode), self.intake.handover_changed.notified()),
-            );
+            let captures_changed = async {
+                match captured.changed().await {
+                    Ok(()) => captured.mark_changed(),
+                    Err(_) => std::future::pending().await,
+                }
+            };
+            let keys_changed = R::select2(self.intake.handover_changed.notified(), captures_changed);
+            let changed = R::select2(changed, R::select2(mode_changed(&mut limits, mode), keys_changed));
             if let None | Some(Select2::First(Err(_))) = stop.run_until_cancelled(changed).await {
                 break;
             }
@@ -154,8 +165,11 @@ impl KeyDeclarations {
         if !serves {
             undeclare::<R>(&mut declared.serving).await;
         }
-        let sets: [(_, _, fn(&Self) -> _); 4] = [
-            (&mut declared.answering, wanted != DeclaredKeys::None, Self::declare_answering),
+        let answers = wanted != DeclaredKeys::None;
+        let captures = !self.captured.borrow().is_empty();
+        let sets: [(_, _, fn(&Self) -> _); 5] = [
+            (&mut declared.answering, answers, Self::declare_answering),
+            (&mut declared.captured, answers && captures, Self::declare_captured),
             (&mut declared.samples, serves || wanted == DeclaredKeys::Standby, Self::declare_samples),
             (&mut declared.serving, serves, Self::declare_serving),
             (&mut declared.near, !is_hidden, Self::declare_near),
@@ -195,6 +209,14 @@ impl KeyDeclarations {
     fn declare_answering(&self) -> odgm_transport::Result<Declared> {
         let serve = |plane| self.session.serve(&self.all_keys(plane), false, self.queries(plane));
         Ok(vec![serve(Plane::Command)?, serve(Plane::Data)?, serve(Plane::Event)?])
+    }
+
+    fn declare_captured(&self) -> odgm_transport::Result<Declared> {
+        let captured = self.captured.borrow().clone();
+        // Not complete: each partition has only some of the keys.
+        let declared = captured.into_iter().map(|(keys, handler)| self.session.serve(&keys, false, handler));
+        // The caches are withdrawn first, as in `update`.
+        Ok(declared.collect::<odgm_transport::Result<Declared>>()?.into_iter().rev().collect())
     }
 
     fn declare_samples(&self) -> odgm_transport::Result<Declared> {

@@ -101,6 +101,11 @@ impl<T> Handover<T> {
         matches!(self.step, Step::Standby { .. })
     }
 
+    /// Returns whether the reads that arrive now are left to the other replica.
+    pub(super) fn leaves_reads(&self) -> bool {
+        matches!(self.step, Step::Closed { .. } | Step::Draining { serves: false, .. })
+    }
+
     /// Starts the leader's side. Returns `false` during another hand-over.
     pub(super) fn record(&mut self) -> bool {
         self.begin(Step::Recording(Vec::new()))

@@ -89,3 +89,40 @@ async fn a_divergent_collection_loses_no_sample_when_its_serving_node_crashes_an
     let sent = publish_during(&client, "fleet/crash", crash).await;
     await_all(&client, "fleet/crash", &sent).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_get_lacks_no_partition_during_transfers_and_names_one_that_nobody_serves() {
+    let mut cluster = start("raft");
+    let first = cluster.await_serving("fleet");
+    let client = session(cluster[first].endpoint()).await;
+    await_capture(&client, "fleet").await;
+    put(&client, "fleet/robot/mode", "auto").await;
+    assert_eq!(values(&client, "fleet/robot/*").await.len(), 1);
+
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let getter = || {
+        let (client, stopped) = (client.clone(), stopped.clone());
+        tokio::spawn(async move {
+            while !*stopped.borrow() {
+                let answers = ask(&client, "fleet/robot/*", None).await;
+                assert!(!answers.samples.is_empty() || !answers.errors.is_empty(), "a get had no reply");
+            }
+        })
+    };
+    let getters = [getter(), getter()];
+    for step in 1..=6 {
+        let to = format!("odgm-{}", (first + step) % 3);
+        block_in_place(|| cluster[first].done(&["shard", "transfer", "fleet/0", "--to", &to]));
+    }
+    stop.send_replace(true);
+    for getter in getters {
+        getter.await.unwrap();
+    }
+
+    (1..=2).for_each(|other| cluster[(first + other) % 3].kill());
+    eventually("the get is refused", async || {
+        let answers = ask(&client, "fleet/robot/*", None).await;
+        answers.samples.is_empty() && answers.errors.iter().any(|error| error["code"] == "UNAVAILABLE")
+    })
+    .await;
+}

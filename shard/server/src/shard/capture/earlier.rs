@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::object::{ObjectKey, Partition};
 use odgm_shard_protocol::protocol::{Attachment, Code, Plane, Refusal};
 use odgm_transport::session::{Call, Reply, Sample};
 use odgm_transport::{KeyExpr, Session, intersects};
@@ -125,11 +125,12 @@ impl EarlierRead {
         let call = Call { parameters: self.parameters.clone(), ..Call::new(key, timeout) };
         let session = session.clone();
         let reply = async { R::blocking_on_network(move || session.call(call)).await.ok()?.next().await };
-        reply.await.unwrap_or_else(|| {
-            let message = format!("no replica is currently serving partition {partition}");
-            Refusal::new(Code::Unavailable, message).reply_to("", Uuid::new_v4)
-        })
+        reply.await.unwrap_or_else(|| unserved(partition).reply_to("", Uuid::new_v4))
     }
+}
+
+pub(super) fn unserved(partition: Partition) -> Refusal {
+    Refusal::new(Code::Unavailable, format!("no replica is currently serving partition {partition}"))
 }
 
 fn absence(reply: &Reply) -> Option<Refusal> {

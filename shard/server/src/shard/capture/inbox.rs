@@ -83,6 +83,8 @@ pub(super) struct Received {
     /// The gets and the waiting commands, each with the last sample that arrived before it.
     pub(super) gets: Vec<(Number, Get)>,
     commands: Vec<(Number, Vec<ObjectKey>, oneshot::Sender<()>)>,
+    /// Whether a task answers gets.
+    pub(super) takes_gets: bool,
     /// The latest commit time of a change.
     committed: u64,
     /// The time of arrival of the last sample of a series.
@@ -340,8 +342,10 @@ impl CaptureInbox {
 
     pub(super) fn offer_get(&self, get: Get) {
         let received = &mut *self.lock();
-        received.gets.push((received.backlog.last_number(), get));
-        self.filled.notify_one();
+        if received.takes_gets {
+            received.gets.push((received.backlog.last_number(), get));
+            self.filled.notify_one();
+        }
     }
 
     /// Has the held samples of a command's keys written at once. Returns `None` if there are none. The receiver fails

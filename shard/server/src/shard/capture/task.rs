@@ -2,7 +2,7 @@
 //! and answers the gets that waited for them. Only one round is in flight, so samples that fail can be written again
 //! in their original order.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -10,11 +10,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
 use odgm_shard_protocol::object::Value;
-use odgm_transport::session::Declaration;
-use odgm_transport::{KeyExpr, Session};
+use odgm_shard_protocol::protocol::Plane;
+use odgm_transport::Session;
+use odgm_transport::session::QueryHandler;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::Taken;
+use super::earlier::unserved;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, last_changes};
@@ -22,7 +25,9 @@ use crate::cluster::capture::Capture;
 use crate::replication::{MaintainedBy, Role};
 use crate::runtime::Runtime;
 use crate::shard::budget::mode_changed;
+use crate::shard::declarations::CapturedKeys;
 use crate::shard::handler::RequestHandler;
+use crate::shard::intake::Intake;
 use crate::shard::metrics::CAPTURED;
 use crate::shard::write_counts::WriteResult;
 use crate::state::{Mode, Step};
@@ -41,11 +46,19 @@ const FOLLOWER_HOLD: Duration = Duration::from_secs(10);
 /// Time after which a divergent replica assumes that its successor did not receive a sample.
 const OVERDUE: Duration = Duration::from_secs(3);
 
+/// How the gets on captured keys reach a replica.
+pub(in crate::shard) struct Queries {
+    /// The shard declares these keys together with its own, so a successor has them before the leader withdraws them.
+    pub(in crate::shard) declared: watch::Sender<CapturedKeys>,
+    pub(in crate::shard) intake: Weak<Intake>,
+}
+
 /// Runs until `stop` is cancelled. A serving replica first writes the samples that it holds.
 pub(in crate::shard) async fn run<R: Runtime>(
     handler: Arc<RequestHandler<R>>,
     session: Arc<dyn Session>,
     inbox: Arc<CaptureInbox>,
+    queries: Queries,
     stop: CancellationToken,
 ) {
     let is_ordered = handler.state.capabilities().maintained_by == MaintainedBy::ServingReplica;
@@ -67,8 +80,8 @@ pub(in crate::shard) async fn run<R: Runtime>(
             session,
             inbox: inbox.clone(),
             stop,
-
-            queryables: (Vec::new(), Vec::new()),
+            queries,
+            declared: Vec::new(),
             reads: FuturesUnordered::new(),
             last_stored: None,
             last_served: None,
@@ -85,9 +98,9 @@ struct CaptureTask<R: Runtime> {
     inbox: Arc<CaptureInbox>,
     stop: CancellationToken,
     stored: Counter,
-
-    /// The captures whose gets are answered, and their declarations.
-    queryables: (Vec<Arc<Capture>>, Vec<Box<dyn Declaration>>),
+    queries: Queries,
+    /// The captures whose gets are answered.
+    declared: Vec<Arc<Capture>>,
     reads: FuturesUnordered<R::JoinHandle<()>>,
     /// When a round last made progress.
     last_stored: Option<Duration>,
@@ -105,10 +118,8 @@ impl<R: Runtime> CaptureTask<R> {
             let (replica_role, mode) = (status.borrow_and_update().role, limits.borrow().mode);
             let role = writing_role(replica_role, mode);
             self.inbox.lock().has_followed |= replica_role == Role::Following;
-            let (is_serving, answers) =
-                (role == Role::Serving, replica_role == Role::Serving && mode.is_visible());
-            let served = Some(captures.borrow_and_update().clone()).filter(|_| answers);
-            let is_declared = self.declare(served.unwrap_or_default()).await;
+            let is_serving = role == Role::Serving;
+            self.declare(captures.borrow_and_update().clone());
             let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
@@ -131,23 +142,14 @@ impl<R: Runtime> CaptureTask<R> {
             };
             let is_written = self.write(samples).await;
             self.inbox.release_commands();
-            let gets = self.take_gets(arrived, is_serving);
-            if answers && !gets.is_empty() {
-                let answering = self.handler.clone().answer_captured(
-                    self.session.clone(),
-                    self.inbox.clone(),
-                    gets,
-                    self.stop.clone(),
-                );
-                self.reads.push(R::spawn(answering));
-            }
+            self.answer_gets(arrived, replica_role, mode);
             while let Some(Some(_)) = self.reads.next().now_or_never() {}
             let is_prompt = is_serving && is_written;
             let (due, is_idle) = {
-                let backlog = &self.inbox.lock().backlog;
-                (backlog.next_due().filter(|_| is_serving), backlog.is_idle())
+                let Received { backlog, gets, .. } = &*self.inbox.lock();
+                (backlog.next_due().filter(|_| is_serving), backlog.is_idle() && gets.is_empty())
             };
-            let wake = due.into_iter().chain((!is_idle || !is_declared).then_some(next_sweep)).min();
+            let wake = due.into_iter().chain((!is_idle).then_some(next_sweep)).min();
             let work = async {
                 if !is_prompt {
                     R::sleep(PAUSE).await;
@@ -173,8 +175,9 @@ impl<R: Runtime> CaptureTask<R> {
     }
 
     async fn finish(mut self) {
-        self.declare(Vec::new()).await;
-        self.inbox.lock().gets.clear();
+        self.declare(Vec::new());
+        let gets = std::mem::take(&mut self.inbox.lock().gets);
+        self.refuse(gets.into_iter().map(|(_, get)| get).collect());
         let deadline = R::uptime() + LAST_OUTCOMES;
         while self.inbox.role() == Role::Serving && R::uptime() < deadline {
             let samples = self.take_due(Duration::MAX).await;
@@ -189,31 +192,52 @@ impl<R: Runtime> CaptureTask<R> {
         while self.reads.next().await.is_some() {}
     }
 
-    /// Answers the gets of exactly these captures from now on. Returns `false` if a declaration failed.
-    async fn declare(&mut self, captures: Vec<Arc<Capture>>) -> bool {
-        if self.queryables.0 == captures {
-            return true;
+    /// Receives the gets of exactly these captures from now on.
+    fn declare(&mut self, captures: Vec<Arc<Capture>>) {
+        if self.declared == captures {
+            return;
         }
-        let former = std::mem::take(&mut self.queryables);
-        let (handler, session, inbox) = (self.handler.clone(), self.session.clone(), self.inbox.clone());
-        let declared = R::blocking_on_network(move || {
-            // The caches go first, as in `declarations.rs`.
-            former.1.into_iter().rev().for_each(drop);
-            let serve = |capture: &Arc<Capture>, keys: &KeyExpr<'static>| {
-                let (handler, inbox, served) = (handler.clone(), inbox.clone(), capture.clone());
-                // Not complete: each partition has only some of the keys.
-                let offer = Arc::new(move |query| handler.offer_captured(&inbox, &served, query));
-                session.serve(keys, false, offer)
-            };
-            let declared: odgm_transport::Result<Vec<_>> =
-                captures.iter().flat_map(|it| [serve(it, it.keys()), serve(it, &it.caches())]).collect();
-            declared.map(|declared| (captures, declared))
-        });
-        let declared = declared.await.map(|declared| self.queryables = declared);
-        let collection = &self.inbox.collection;
-        declared
-            .inspect_err(|error| tracing::warn!(%collection, %error, "failed to serve captured keys"))
-            .is_ok()
+        self.inbox.lock().takes_gets = !captures.is_empty();
+        let queryables = |capture: &Arc<Capture>| {
+            let (handler, inbox, served) = (self.handler.clone(), self.inbox.clone(), capture.clone());
+            let intake = self.queries.intake.clone();
+            let offer: QueryHandler = Arc::new(move |query| {
+                if intake.upgrade().is_some_and(|intake| !intake.handover().leaves_reads()) {
+                    handler.offer_captured(&inbox, &served, query);
+                }
+            });
+            [(capture.keys().clone(), offer.clone()), (capture.caches(), offer)]
+        };
+        self.queries.declared.send_replace(captures.iter().flat_map(queryables).collect());
+        self.declared = captures;
+    }
+
+    /// Answers the first `arrived` gets. A successor holds them until it serves, even those that the leader answers too,
+    /// because the caller could not tell that a partition is missing.
+    fn answer_gets(&mut self, arrived: usize, role: Role, mode: Mode) {
+        let stands_by = self.queries.intake.upgrade().is_some_and(|intake| intake.handover().stands_by());
+        let has_changed = self.handler.status.borrow().role != role;
+        if role != Role::Serving && (stands_by || has_changed) {
+            return;
+        }
+        let gets = self.take_gets(arrived, writing_role(role, mode) == Role::Serving);
+        // The other layout of a repartition answers for a hidden one.
+        if gets.is_empty() || !mode.is_visible() {
+            return;
+        }
+        if role != Role::Serving {
+            return self.refuse(gets);
+        }
+        let (session, inbox, stop) = (self.session.clone(), self.inbox.clone(), self.stop.clone());
+        self.reads.push(R::spawn(self.handler.clone().answer_captured(session, inbox, gets, stop)));
+    }
+
+    /// Tells the callers that their results lack this partition. An advanced subscriber continues with live samples.
+    fn refuse(&self, gets: Vec<Get>) {
+        let partition = self.handler.encoder.shard().partition;
+        for get in gets.into_iter().filter(|get| !get.is_for_subscriber) {
+            self.handler.refuse(Plane::Data, get.query, unserved(partition));
+        }
     }
 
     /// Returns those of the first `arrived` gets that wait for no sample with wildcards.
