@@ -92,6 +92,8 @@ pub(super) struct Publishers {
     /// When the keys without a request in flight need one. Only the serving replica sends requests.
     due: BTreeMap<ObjectKey, Duration>,
     is_serving: bool,
+    /// The keys with tokens that the serving replica has not taken note of.
+    announced: BTreeSet<ObjectKey>,
     /// The publishers since the last were forgotten.
     added: usize,
 }
@@ -184,6 +186,7 @@ impl Publishers {
     /// Notes that a token has appeared or disappeared.
     pub(super) fn announce(&mut self, key: Subject<'_>, id: PublisherId, is_alive: bool, now: Duration) {
         let is_serving = self.is_serving;
+        self.announced.extend((is_alive && is_serving).then(|| key.stored.clone()));
         let (publisher, _) = self.entry(key, id);
         if is_alive && !publisher.is_alive {
             // A process with a fixed zenoh id numbers its samples from 0 again.
@@ -283,6 +286,17 @@ impl Publishers {
             self.supersede(&key);
             self.check(&key, now);
         }
+    }
+
+    /// Makes [`Publishers::take_announced`] return all keys that have a token.
+    pub(super) fn repeat_announcements(&mut self) {
+        let announced = Vec::from_iter(self.topics.keys().filter(|key| self.has_token(key)).cloned());
+        self.announced.extend(announced);
+    }
+
+    /// Returns some of the keys whose tokens have appeared, each once.
+    pub(super) fn take_announced(&mut self, most: usize) -> Vec<ObjectKey> {
+        std::iter::from_fn(|| self.announced.pop_first()).take(most).collect()
     }
 
     pub(super) fn retain(&mut self, is_captured: impl Fn(&ObjectKey) -> bool) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_protocol::model::series::MAX_AHEAD_MS;
 use odgm_shard_protocol::model::{CollectionRole, TopicMark};
@@ -30,9 +30,11 @@ use crate::shard::handler::RequestHandler;
 
 /// Maximum number of keys with requests in flight.
 const CONCURRENT_KEYS: usize = 8;
+/// Maximum number of topics that one command marks.
+const MARKED_KEYS: usize = 256;
 /// Size in bytes of the replies of one cache, beyond which the oldest are dropped.
 const REPLY_BYTES: usize = 16 << 20;
-/// How often the samples of withdrawn keys are requested again.
+/// How often the samples of withdrawn keys are requested again, and missing marks are stored.
 const WITHDRAWN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after the state could not be read.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -74,7 +76,9 @@ impl<R: Runtime> Recovery<R> {
     /// Sends the requests that become due. Never completes.
     async fn serve(&self) {
         let mut running = FuturesUnordered::new();
+        let mut marking = FuturesUnordered::new();
         let mut next_retry = R::uptime() + WITHDRAWN_INTERVAL;
+        self.inbox.publishers().repeat_announcements();
         loop {
             let now = R::uptime();
             if now >= next_retry {
@@ -84,6 +88,12 @@ impl<R: Runtime> Recovery<R> {
                     .retryable()
                     .iter()
                     .for_each(|key| self.inbox.publishers().check(key, now));
+                // A mark may have found no space, or nodes that did not know it.
+                self.inbox.publishers().repeat_announcements();
+            }
+            if marking.is_empty() {
+                let keys = self.inbox.publishers().take_announced(MARKED_KEYS);
+                marking.extend((!keys.is_empty()).then(|| self.mark_latched(keys)));
             }
             let due = std::iter::from_fn(|| self.inbox.publishers().take_due(now));
             running.extend(due.take(CONCURRENT_KEYS - running.len()).map(|(key, it)| self.recover(key, it)));
@@ -92,6 +102,7 @@ impl<R: Runtime> Recovery<R> {
             tokio::select! {
                 biased;
                 Some(()) = running.next() => {}
+                Some(()) = marking.next() => {}
                 _ = R::timeout(wait, self.inbox.missed.notified()) => {}
             }
         }
@@ -99,8 +110,7 @@ impl<R: Runtime> Recovery<R> {
 
     async fn recover(&self, key: ObjectKey, requests: Vec<Request>) {
         let Some((capture, name)) = self.inbox.capture_of(&key) else { return };
-        let fetching = join_all(requests.iter().map(|request| self.fetch(&name, request)));
-        let (mut replies, ()) = join(fetching, self.mark_latched(&key, &name)).await;
+        let mut replies = join_all(requests.iter().map(|request| self.fetch(&name, request))).await;
         replies.sort_by_key(|samples| samples.back().map(|newest| newest.time));
         let samples: Arc<[Published]> = replies.into_iter().flatten().collect();
         let mut verdicts = vec![Verdict::Old; samples.len()];
@@ -126,15 +136,20 @@ impl<R: Runtime> Recovery<R> {
         self.inbox.offer_replies(&capture, &key, &requests, replies);
     }
 
-    /// In ROS, only a `transient_local` publisher has a cache. After a failure, the next request for the key repeats this.
-    async fn mark_latched(&self, key: &ObjectKey, name: &str) {
-        let (state, own) = (self.handler.state.clone(), key.clone());
-        let lacks_mark = move || matches!(state.view().topic_mark(TopicMark::Latched, &own), Ok(None));
-        if rmw::is_topic(name)
-            && R::seldom_blocking(lacks_mark).await
-            && let Err(error) = self.handler.mark_topics(TopicMark::Latched, vec![key.clone()]).await
+    /// In ROS, only a `transient_local` publisher has a token.
+    async fn mark_latched(&self, mut keys: Vec<ObjectKey>) {
+        keys.retain(|key| self.inbox.capture_of(key).is_some_and(|(_, name)| rmw::is_topic(&name)));
+        let state = self.handler.state.clone();
+        let unmarked = R::seldom_blocking(move || {
+            let view = state.view();
+            keys.retain(|key| matches!(view.topic_mark(TopicMark::Latched, key), Ok(None)));
+            keys
+        })
+        .await;
+        if !unmarked.is_empty()
+            && let Err(error) = self.handler.mark_topics(TopicMark::Latched, unmarked).await
         {
-            tracing::debug!(name, %error, "failed to mark a topic as latched");
+            tracing::debug!(%error, "failed to mark topics as latched");
         }
     }
 

@@ -122,3 +122,16 @@ fn samples_without_numbers_leave_no_state() {
     assert!(publishers.arrive(key, &Published { number: None, ..sample(0) }, || unreachable!()));
     assert!(publishers.is_empty());
 }
+
+#[test]
+fn a_token_is_reported_even_if_its_first_sample_makes_a_request_unnecessary() {
+    let (capture, stored) = capture(None);
+    let key = Subject { capture: &capture, name: NAME, stored: &stored };
+    let mut publishers = Publishers::default();
+    publishers.set_serving(true, Duration::ZERO);
+    publishers.announce(key, ID, true, Duration::ZERO);
+    publishers.arrive(key, &sample(0), || Duration::ZERO);
+    publishers.announce(key, ID, false, Duration::ZERO);
+    assert!(publishers.take_due(TICK).is_none());
+    assert_eq!([publishers.take_announced(9), publishers.take_announced(9)], [vec![stored], vec![]]);
+}
