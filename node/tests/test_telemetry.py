@@ -130,17 +130,18 @@ def test_syncs_and_mirrors_share_one_connection_also_after_an_outage(tmp_path, p
             until(lambda: proxy.connections == 1)
 
 
-def test_an_outage_of_the_target_extends_no_deadline(tmp_path: Path) -> None:
+@pytest.mark.parametrize("subset", [(), ("--objects", "lease")], ids=["whole", "subset"])
+def test_an_outage_of_the_target_extends_no_deadline(tmp_path: Path, subset: tuple[str, ...]) -> None:
     main, spare = Node(tmp_path, "main"), Node(tmp_path, "spare")
     with running([main, spare]), odgm.connect(main.endpoint) as here, odgm.connect(spare.endpoint) as there:
         source, target = here.create_collection("leases", partitions=1), there.collection("leases")
-        source.put("first", 1)
+        source.put("lease1", 1)
         main.set_site(spare.endpoint)
-        main.run("mirror", "leases", "--to", "site", "--once")
-        with main.command("mirror", "leases", "--to", "site") as mirror, contextlib.ExitStack() as stack:
+        main.run("mirror", "leases", "--to", "site", "--once", *subset)
+        with main.command("mirror", "leases", "--to", "site", *subset) as mirror, contextlib.ExitStack() as stack:
             stack.callback(mirror.kill)
-            source.put("second", 2)
-            until(lambda: target.get("second"))
+            source.put("lease2", 2)
+            until(lambda: target.get("lease2"))
             with spare.frozen():
                 source.put("lease", 3, ttl=600)
                 time.sleep(6)

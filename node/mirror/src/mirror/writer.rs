@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use odgm_shard_client::copy::{Loader, Rejected, Window, Write};
 use odgm_shard_client::{ClientError, Condition, Edit, Put};
@@ -110,12 +111,17 @@ impl Writer<'_> {
         else {
             return Ok(Transferred::Unsplit);
         };
-        let ttl = (expiry_ms > 0).then(|| format!("{}ms", expiry_ms.saturating_sub(now_unix_ms()).max(1)));
+        let sent = Instant::now();
+        let ttl_ms = (expiry_ms > 0).then(|| expiry_ms.saturating_sub(now_unix_ms()).max(1));
+        let ttl = ttl_ms.map(|ms| format!("{ms}ms"));
         let put = (Edit::Put(Put { ttl, ..Put::value(delta) }), &Condition::None);
         let collection = (name, hex_16(&identity.meta.incarnation).unwrap_or_default());
         let done = client
             .edit_by(Some(transfer), collection, key, put, &Uuid::new_v4().simple().to_string())
             .await?;
+        if let Some(ms) = ttl_ms {
+            self.loader.correct_deadline(key, sent, Duration::from_millis(ms)).await?;
+        }
         Ok(if done.revision > 0 {
             Transferred::Stored
         } else {

@@ -188,6 +188,15 @@ impl Loader {
             .unwrap_or_default()
     }
 
+    /// Shortens the time to live of a put that the caller `sent` itself, if the target has applied it late.
+    ///
+    /// # Errors
+    /// As [`Loader::write`].
+    #[doc(hidden)]
+    pub async fn correct_deadline(&self, key: &ObjectKey, sent: Instant, ttl: Duration) -> Result<()> {
+        self.target.correct_deadline(&self.target.client, key, sent, ttl, DEADLINE_TOLERANCE).await
+    }
+
     /// Adds writes, whose `expiry_ms` is Unix time. The consecutive writes of one object in a call are applied
     /// atomically, unless they exceed 24 MiB or 14,000 keys, or one follows the delete of the object. A key that
     /// has expired by the time it is sent is deleted. Waits while the partition is behind.
@@ -292,7 +301,7 @@ impl Target {
         for _ in 0..DEADLINE_ATTEMPTS {
             let (started, batch) = (Instant::now(), late.as_ref().unwrap_or(batch));
             self.store(partition, batch, None).await?;
-            if self.options.per_key || started.elapsed() <= DEADLINE_TOLERANCE + longest_way(batch.bytes()) {
+            if self.options.per_key || started.elapsed() <= tolerance(batch) {
                 break;
             }
             late = Some(batch.with_deadlines()).filter(|late| late.len() > 0);
@@ -304,15 +313,20 @@ impl Target {
     }
 
     /// The `expiry_ms` of the write is a time to live.
-    async fn store_key(&self, client: &GridClient, Write { key, value, expiry_ms }: Write) -> Result<()> {
+    async fn store_key(
+        &self,
+        client: &GridClient,
+        Write { key, value, expiry_ms }: Write,
+        tolerance: Duration,
+    ) -> Result<()> {
         let ttl = (expiry_ms > 0).then(|| format!("{expiry_ms}ms"));
         let is_put = value.is_some();
         let edit = value.map_or(Edit::Delete, |value| Edit::Put(Put { ttl, ..value.into() }));
-        let request = Request::of(edit, &Condition::None)?;
-        let done = client
-            .command(&self.collection, &key, request, &wire::generated_rid())
-            .await
-            .and_then(Found::read);
+        let sent = Instant::now();
+        let done = self.edit(client, &key, edit).await;
+        if done.is_ok() && is_put && expiry_ms > 0 {
+            self.correct_deadline(client, &key, sent, Duration::from_millis(expiry_ms), tolerance).await?;
+        }
         let rejected = match (done, &self.rejected) {
             (Err(error), Some(_)) => Some(Rejected::by(error, key, !is_put)?),
             (Err(error), None) => return Err(error),
@@ -322,6 +336,36 @@ impl Target {
         match rejected.zip(self.rejected.as_ref()) {
             Some((rejected, all)) => all.lock().unpoisoned().push(rejected),
             None => drop(self.dropped.fetch_add(1, Ordering::Relaxed)),
+        }
+        Ok(())
+    }
+
+    async fn edit(&self, client: &GridClient, key: &ObjectKey, edit: Edit) -> Result<Found> {
+        let request = Request::of(edit, &Condition::None)?;
+        client.command(&self.collection, key, request, &wire::generated_rid()).await.and_then(Found::read)
+    }
+
+    /// Shortens a time to live that was `sent` long before the target applied it.
+    async fn correct_deadline(
+        &self,
+        client: &GridClient,
+        key: &ObjectKey,
+        sent: Instant,
+        ttl: Duration,
+        tolerance: Duration,
+    ) -> Result<()> {
+        let mut last_sent = sent;
+        for _ in 1..DEADLINE_ATTEMPTS {
+            // The deadline of a sample follows from its time.
+            if last_sent.elapsed() <= tolerance || time_of(key).is_some() {
+                break;
+            }
+            last_sent = Instant::now();
+            let left = millis(ttl.saturating_sub(sent.elapsed())).max(1);
+            match self.edit(client, key, Edit::Touch(format!("{left}ms"))).await {
+                Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Locked)) => break,
+                touched => touched?,
+            };
         }
         Ok(())
     }
@@ -337,7 +381,7 @@ impl Target {
             // A repeated attempt would wait behind the other commands of a slow link, and add to them.
             let client = client.with_timeouts(client.options().deadline, client.options().deadline);
             return futures_util::future::try_join_all(
-                writes.into_iter().map(|write| self.store_key(&client, write)),
+                writes.into_iter().map(|write| self.store_key(&client, write, tolerance(batch))),
             )
             .await
             .map(drop);
@@ -373,4 +417,9 @@ impl Target {
             unanswered = retry.is_unknown().then_some((rid, payload));
         }
     }
+}
+
+/// Returns by how much the writes of a batch may extend their deadlines.
+fn tolerance(batch: &Batch) -> Duration {
+    DEADLINE_TOLERANCE + longest_way(batch.bytes())
 }
