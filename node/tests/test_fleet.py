@@ -13,8 +13,9 @@ from typing import Any
 import odgm
 import pytest
 import zenoh
+from certificates import make_certificates
 from commands import CommandLine
-from nodes import DEADLINE, PROGRAM, Node, prepare_cluster, running, until
+from nodes import DEADLINE, PROGRAM, Node, free_port, prepare_cluster, running, until
 
 PASSWORD = "correct horse"
 SECRET = "0123456789abcdef" * 2
@@ -261,3 +262,36 @@ def test_a_clone_with_another_login_cannot_report_for_its_sibling(tmp_path: Path
             robot.set_site(site.endpoint, user=user, password_file=str(password))
             sync(robot)
             assert [it["name"] for it in site.run("fleet", *admin)].count("twin") == count
+
+
+@pytest.mark.parametrize("options", ["", "#so_rcvbuf=262144;close_link_on_expiration=false"], ids=["relayed", "direct"])
+def test_a_clone_with_another_certificate_cannot_report_for_its_sibling(tmp_path: Path, options: str) -> None:
+    make_certificates(tmp_path, "r7", "r8")
+    site, robot, secure = Node(tmp_path, "site"), Node(tmp_path, "twin"), f"tls/127.0.0.1:{free_port()}"
+    ca = str(tmp_path / "ca.pem")
+    tls = {"root_ca_certificate": ca, "enable_mtls": True}
+    own = {"listen_certificate": str(tmp_path / "node.pem"), "listen_private_key": str(tmp_path / "node.key")}
+    site.config["zenoh"] = {"listen": [secure + options], "config": {"transport": {"link": {"tls": tls | own}}}}
+    site.config["collections"] = [{"name": "twins"}]
+    site.config["access"] = {
+        "certificates": {"r7": ["robot"], "r8": ["robot"]},
+        "listeners": {site.endpoint: ["admin"]},
+        "roles": {"robot": [{"collections": ["twins"], "objects": ["all:"], "allow": ["read", "write", "events"]}]},
+    }
+
+    def login(name: str) -> dict[str, str]:
+        return {"cacert": ca, "cert": str(tmp_path / f"{name}.pem"), "key": str(tmp_path / f"{name}.key")}
+
+    # The hashes of "certificate:r7" and "certificate:r8".
+    as_r7, as_r8 = "@as/f21e66501c", "@as/cc5e834cb5"
+    with running([site, robot]), odgm.connect(secure, **login("r7")) as r7, odgm.connect(secure, **login("r8")) as r8:
+        deliver(r7.session, f"twins/all:/{as_r7}", lineage="1.1.a", conflicts=7)
+        assert report(r8.session, f"twins/all:/{as_r7}", lineage="1.1.a") is None
+        for path in "twins/all:", f"twins/all:/{as_r8}":
+            assert report(r8.session, path, lineage="1.1.a")
+        assert [it["syncs"][0]["conflicts"] for it in site.run("fleet") if it["id"] == ID] == [7]
+
+        for name, count in ("r7", 1), ("r7", 1), ("r8", 2):
+            robot.set_site(secure, **login(name))
+            sync(robot)
+            assert [it["name"] for it in site.run("fleet")].count("twin") == count

@@ -11,6 +11,11 @@ use crate::options::SessionOptions;
 /// is not a secret: the permissions of such a session come from the certificate alone.
 pub const CERTIFICATE_USER: &str = "certificate";
 
+/// Returns the name by which a client with only a certificate is known. No user can have it.
+pub fn certificate_holder(common_name: &str) -> String {
+    format!("{CERTIFICATE_USER}:{common_name}")
+}
+
 /// The credentials that a session presents to the nodes, and the authorities that it uses to verify them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Login {

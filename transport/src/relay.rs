@@ -44,6 +44,7 @@ use tokio::runtime::{Builder, Runtime};
 pub(crate) use self::backend::Backend;
 pub use self::backend::{Admission, Aliases};
 pub use self::certificate::ServerTls;
+pub(crate) use self::certificate::client_name;
 pub use self::failures::{FailureCounts, Failures};
 pub use self::gateway::{EndpointGuard, Gateway, Remote};
 pub(crate) use self::local::{LocalSocket, SocketDirectory};

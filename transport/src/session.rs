@@ -327,7 +327,7 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
-    /// The user of that login, unless it only stands in for a certificate.
+    /// The user of that login, or the [holder](crate::login::certificate_holder) of its certificate.
     fn user(&self) -> Option<String> {
         None
     }

@@ -47,7 +47,7 @@ pub(crate) use self::workarounds::time_range::parse as parse_time_range;
 use crate::cores::Cores;
 use crate::endpoint::LOCAL_PROTOCOL;
 pub use crate::key_expr::{canonize, intersects};
-use crate::login::CERTIFICATE_USER;
+use crate::login::{CERTIFICATE_USER, certificate_holder};
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
 use crate::relay::{Admission, Aliases, Backend, Gateway, LocalSocket, Tunnels};
@@ -86,6 +86,7 @@ pub struct ZenohSession {
     links: Arc<TransportGuard>,
     is_client: bool,
     has_login: bool,
+    user: Option<String>,
     tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
@@ -227,6 +228,7 @@ impl ZenohSession {
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
             is_client: options.mode == Mode::Client,
+            user: user_of(options),
             has_login: options.mode == Mode::Client
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
@@ -393,6 +395,15 @@ impl fmt::Debug for ZenohSession {
             .field("name", &self.name)
             .field("id", &self.id())
             .finish_non_exhaustive()
+    }
+}
+
+/// See [`Session::user`].
+fn user_of(options: &SessionOptions) -> Option<String> {
+    let settings = options.settings();
+    match settings.get("transport/auth/usrpwd/user")?.as_str().filter(|_| options.mode == Mode::Client)? {
+        CERTIFICATE_USER => crate::relay::client_name(options).as_deref().map(certificate_holder),
+        user => Some(user.to_owned()),
     }
 }
 
@@ -573,9 +584,7 @@ impl Session for ZenohSession {
     }
 
     fn user(&self) -> Option<String> {
-        let settings = self.tunnels.options().settings();
-        let user = settings.get("transport/auth/usrpwd/user")?.as_str()?;
-        (self.has_login && user != CERTIFICATE_USER).then(|| user.to_owned())
+        self.user.clone()
     }
 
     fn is_client(&self) -> bool {

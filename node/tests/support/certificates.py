@@ -1,10 +1,10 @@
-"""An authority, and the certificates of a node and of the client `gate`."""
+"""An authority, and the certificates of a node, of the client `gate` and of further clients."""
 
 import subprocess
 from pathlib import Path
 
 
-def make_certificates(directory: Path) -> None:
+def make_certificates(directory: Path, *clients: str) -> None:
     new = [
         "openssl",
         "req",
@@ -26,7 +26,7 @@ def make_certificates(directory: Path) -> None:
     for name, options in (
         ("ca", []),
         ("node", [*signed, "-addext", "subjectAltName=IP:127.0.0.1"]),
-        ("gate", signed),
+        *((client, signed) for client in ("gate", *clients)),
     ):
         files = [
             "-subj",

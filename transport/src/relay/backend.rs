@@ -23,6 +23,8 @@ pub type Aliases = HashMap<String, String>;
 pub struct Admission {
     /// By the common name of a client certificate. If the client has a login, that gets the suffix instead.
     pub certificates: Aliases,
+    /// By the same name, for a client without a user of its own. Takes precedence over `certificates`.
+    pub holders: Aliases,
     /// By the endpoint given to [`Gateway::listen`](super::Gateway::listen).
     pub listeners: Aliases,
     /// By the endpoint given to [`Gateway::dial`](super::Gateway::dial).

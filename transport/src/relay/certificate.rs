@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::settings::{AUTHORITIES, KeyPair, LISTEN, Pem, invalid};
+use super::settings::{AUTHORITIES, CONNECT, KeyPair, LISTEN, Pem, invalid};
 use super::tls;
 use crate::options::SessionOptions;
 use crate::{Error, Result};
@@ -183,6 +183,11 @@ pub(super) fn common_name(chain: &[CertificateDer<'_>]) -> Option<String> {
     let parsed = parse(chain.first()?)?;
     let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
     Some(name.to_owned())
+}
+
+/// Returns the common name of the certificate that a client presents. Blocks on disk I/O.
+pub(crate) fn client_name(options: &SessionOptions) -> Option<String> {
+    common_name(&Pem::read(options, CONNECT[0]).ok()??.certificates().ok()?)
 }
 
 /// The earliest expiry in a chain.

@@ -84,13 +84,13 @@ impl Frame {
     }
 }
 
-/// Relays the handshake that begins with `init`. `suffix` is appended to the user name; the password proof
-/// does not depend on that name.
+/// Relays the handshake that begins with `init`. The result of `suffix` is appended to the user name; the password
+/// proof does not depend on that name.
 pub(super) async fn relay(
     init: Frame,
     opener: &mut (impl AsyncRead + AsyncWrite + Unpin),
     acceptor: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    suffix: Option<&str>,
+    suffix: impl FnOnce(&[u8]) -> Option<String>,
     report: impl FnOnce(&Outcome),
 ) -> io::Result<Outcome> {
     let has_login = matches!(init.decode(), Some(TransportBody::InitSyn(syn)) if syn.ext_auth.is_some());
@@ -161,10 +161,10 @@ pub(super) fn is_rejection(body: &TransportBody) -> bool {
 }
 
 /// Returns the frame with the suffix appended to its user name, and the original name.
-fn with_suffix(frame: Frame, suffix: Option<&str>) -> (Frame, Option<String>) {
+fn with_suffix(frame: Frame, suffix: impl FnOnce(&[u8]) -> Option<String>) -> (Frame, Option<String>) {
     let Some(TransportBody::OpenSyn(mut open)) = frame.decode() else { return (frame, None) };
     let Some((user, proof)) = account::decode(&open) else { return (frame, None) };
-    let renamed = suffix.and_then(|suffix| {
+    let renamed = suffix(&user).and_then(|suffix| {
         open.ext_auth = Some(account::encode(&[&user, suffix.as_bytes()].concat(), &proof)?);
         Frame::encode(TransportBody::OpenSyn(open))
     });

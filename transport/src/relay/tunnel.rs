@@ -262,7 +262,7 @@ impl Shared {
             _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
         };
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
-        let handshake = handshake::relay(init, local, &mut remote, None, report);
+        let handshake = handshake::relay(init, local, &mut remote, |_| None, report);
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
             Outcome::Opened { ack, .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));

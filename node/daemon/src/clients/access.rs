@@ -147,9 +147,13 @@ impl Access {
         options.set("scouting/gossip/autoconnect", autoconnect_disabled());
         options.set("scouting/multicast/autoconnect", autoconnect_disabled());
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
+        let links = match options.unrelayed_listeners(false).is_empty() {
+            true => rules::Links::AllRelayed,
+            false => rules::Links::SomeDirect,
+        };
         options.set(
             "access_control",
-            rules::access_control(&config.cluster.root, captured, &self.options, &nodes, &classes),
+            rules::access_control(&config.cluster.root, captured, &self.options, &nodes, &classes, links),
         );
         Ok(Guard { _dictionary: dictionary, admission: classes.admission(&self.options) })
     }

@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 use zenoh_protocol::transport::TransportBody;
 
 use super::shared::Shared;
+use crate::login::CERTIFICATE_USER;
 use crate::relay::account::Account;
+use crate::relay::backend::Aliases;
 use crate::relay::backend::Backend;
 use crate::relay::datagrams::DatagramListener;
 use crate::relay::handshake::{self, Frame, Outcome};
@@ -188,9 +190,11 @@ impl Listener {
     ) -> io::Result<(UnixStream, Option<Party>)> {
         let failures = &self.shared.failures;
         let certificate = certificate::common_name(chain);
+        let alias = |aliases: &Aliases| certificate.as_ref().and_then(|name| aliases.get(name)).cloned();
+        let of_users = alias(&backend.admission.certificates);
         let suffix = match &self.name {
-            Some(name) => backend.admission.listeners.get(name),
-            None => certificate.as_ref().and_then(|name| backend.admission.certificates.get(name)),
+            Some(name) => backend.admission.listeners.get(name).cloned(),
+            None => alias(&backend.admission.holders).or_else(|| of_users.clone()),
         };
         let syn = if let Some(TransportBody::InitSyn(syn)) = init.decode() { Some(syn) } else { None };
         let opener = syn.as_ref().map(|syn| (syn.zid, syn.whatami));
@@ -204,7 +208,7 @@ impl Listener {
             (backend.released)(id).await;
         }
         let mut local = backend.connect().await?;
-        let outcome = match (syn, suffix) {
+        let outcome = match (syn, &suffix) {
             (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
                 // The session would refuse the node itself while this connection lasts.
                 if (backend.is_node)(syn.zid) {
@@ -230,7 +234,10 @@ impl Listener {
                     ),
                     _ => {}
                 };
-                handshake::relay(init, remote, &mut local, suffix.map(String::as_str), report).await?
+                let suffix_of = |user: &[u8]| {
+                    if user == CERTIFICATE_USER.as_bytes() { suffix.clone() } else { of_users.clone() }
+                };
+                handshake::relay(init, remote, &mut local, suffix_of, report).await?
             }
         };
         let host = address.ip().to_canonical().to_string();

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use odgm_shard_protocol::protocol::fleet::as_login;
-use odgm_transport::login::CERTIFICATE_USER;
+use odgm_transport::login::{CERTIFICATE_USER, certificate_holder};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -112,7 +112,7 @@ pub(super) fn of_grant(
     .collect()
 }
 
-/// Returns the rule that lets a user, and nobody else, report robots under its login.
+/// Returns the rule that lets a user or the holder of a certificate, and nobody else, report robots under its login.
 fn of_reports(
     root: &str,
     captured: &CapturedKeys,
@@ -177,6 +177,13 @@ fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
     }
 }
 
+/// How the connections reach a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Links {
+    AllRelayed,
+    SomeDirect,
+}
+
 /// Returns zenoh's `access_control` configuration. `nodes` are the user names with which nodes log in.
 pub(super) fn access_control(
     root: &str,
@@ -184,6 +191,7 @@ pub(super) fn access_control(
     options: &AccessSection,
     nodes: &[&str],
     classes: &Classes<'_>,
+    links: Links,
 ) -> Value {
     let (mut rules, mut subjects, mut policies) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut allow = |subject: String, kind: &str, names: Vec<String>, own: Vec<Rule>| {
@@ -218,12 +226,14 @@ pub(super) fn access_control(
         allow(format!("class {number}"), "usernames", names, of_roles(&mut roles.iter().copied()));
     }
     for (name, roles) in &options.certificates {
-        allow(
-            format!("certificate {name}"),
-            "cert_common_names",
-            vec![name.clone()],
-            of_roles(&mut roles.iter()),
-        );
+        let mut own = of_roles(&mut roles.iter());
+        let grants = roles.iter().flat_map(|role| options.grants(role));
+        own.extend(of_reports(root, captured, &certificate_holder(name), grants));
+        // zenoh builds a tree of keys for each subject, so none is added without need.
+        if links == Links::SomeDirect {
+            allow(format!("certificate {name}"), "cert_common_names", vec![name.clone()], own.clone());
+        }
+        allow(format!("holder {name}"), "usernames", Vec::from_iter(classes.holder_of(name)), own);
     }
     json!({
         "enabled": true,
@@ -267,6 +277,7 @@ mod tests {
                 &options,
                 &["odgm-node-1"],
                 &Classes::of(&options),
+                Links::SomeDirect,
             ),
         );
         assert_eq!(session.validate(), Ok(()));
