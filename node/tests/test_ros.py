@@ -385,6 +385,44 @@ def test_a_deleted_map_stays_deleted_without_a_history(
             wait_for(node, topic, "new")
 
 
+@pytest.mark.parametrize("copy", ["backup", "stopped", "standby"])
+def test_a_copy_knows_which_topics_are_deleted_and_latched(robot: list[str], tmp_path: Path, copy: str) -> None:
+    site, spare = joined([Node(tmp_path, "site")]) + [Node(tmp_path, "spare")]
+    backup = str(tmp_path / "backup")
+    spare.config["collections"] = [{"name": "latched", "partitions": 3}]
+
+    def is_latched(node: Node) -> bool:
+        with odgm.connect(node.endpoint) as grid:
+            replies = grid.session.get(key_of("latched/plan") + "?_odgm_latched=1")
+            return [reply.ok and reply.ok.payload.to_string() for reply in replies] == ["latched"]
+
+    with Ros(robot) as ros:
+        with running([site, spare]):
+            store(site, ros, "latched/map", "old")
+            site.run("delete", f"latched/{key_of('latched/map')}")
+            with Ros(robot) as departed:
+                store(site, departed, "latched/plan", "kept")
+                until(lambda: is_latched(site))
+            if copy == "standby":
+                site.set_site(spare.endpoint)
+                site.run("mirror", "latched", "--to", "site", "--standby", "--once")
+                spare.run("collection", "promote", "latched")
+            else:
+                if copy == "stopped":
+                    assert site.stop() == 0
+                data = ["--data", str(site.directory / "data")] if copy == "stopped" else []
+                site.run("backup", backup, "latched", *data)
+                spare.run("restore", backup)
+            assert spare.stop() == 0
+        ros("observe", "latched/map")
+        spare.config["collections"] = []
+        spare.config["zenoh"] |= {"mode": "router", "connect": [ROUTER]}
+        with running([spare]):
+            recover_after(robot, spare, ros, "latched/map", "other")
+            assert spare.run("get", f"latched/{key_of('latched/map')}")["version"] == 1
+            until(lambda: is_latched(spare))
+
+
 def test_a_recording_begins_with_the_latched_messages(robot: list[str], node: Node, tmp_path: Path) -> None:
     for publisher in "ab":
         with Ros(robot) as ros:

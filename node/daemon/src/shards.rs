@@ -16,6 +16,7 @@ pub(crate) mod restore;
 mod start;
 pub(crate) mod status;
 mod stop;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

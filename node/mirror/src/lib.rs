@@ -19,6 +19,7 @@ pub mod status;
 pub mod stored;
 mod subset;
 mod terms;
+pub mod topics;
 mod transfers;
 
 pub use self::subset::id_prefix;

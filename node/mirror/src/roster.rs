@@ -8,9 +8,7 @@ use odgm_shard_protocol::protocol::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::driver::Driver;
 use crate::end::End;
-use crate::problem::Problem;
 
 /// The number of changes in one request, whose payload is limited to 64 KiB.
 const BATCH: usize = 24;
@@ -73,50 +71,16 @@ pub async fn adopt(
     Ok(())
 }
 
-/// Keeps the roster of a standby equal to that of its source while an attempt runs. No failure here affects the copy.
-pub(crate) async fn follow(
-    [source, target]: [&End; 2],
-    driver: &Driver,
-    attempt: impl Future<Output = Result<(), Problem>>,
-) -> Result<(), Problem> {
+/// Gives a standby the roster of its source, unless that still has the tag `known`, which is updated.
+pub(crate) async fn copy(source: &End, target: &End, known: &mut Option<String>) -> Result<(), ClientError> {
     // Robots name the collection, so they would not find a copy with another name.
-    if source.name != target.name {
-        return attempt.await;
-    }
-    let (mut known, mut has_failed) = (None, false);
-    let mut update = async || match Box::pin(copy(source, target, known.as_deref())).await {
-        Ok(tag) => (known, has_failed) = (Some(tag), false),
-        Err(error) if !std::mem::replace(&mut has_failed, true) => {
-            driver.status.note(format!("the standby does not get the list of robots: {error}"));
-        }
-        Err(_) => {}
-    };
-    if driver.once {
-        attempt.await?;
-        driver.stop.run_until_cancelled(update()).await;
+    if source.name != target.name || known.as_deref() == Some("") {
         return Ok(());
     }
-    let repeat = async {
-        loop {
-            update().await;
-            tokio::time::sleep(driver.interval).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        ended = attempt => ended,
-        never = repeat => never,
-    }
-}
-
-/// Returns the tag of the source's roster.
-async fn copy(source: &End, target: &End, known: Option<&str>) -> Result<String, ClientError> {
-    if known == Some("") {
-        return Ok(String::new());
-    }
-    let Listed { tag, syncs } = list(&source.client, &source.name, known).await?;
+    let Listed { tag, syncs } = list(&source.client, &source.name, known.as_deref()).await?;
     if let Some(wanted) = syncs {
         adopt(&target.client, &target.name, &wanted, &read(&target.client, &target.name).await?).await?;
     }
-    Ok(tag)
+    *known = Some(tag);
+    Ok(())
 }

@@ -31,8 +31,8 @@ pub use claim::{
     CLAIM_ENTRY, ClaimEntry, ClaimToken, Ending, FREE_DELIVERIES, Failure, MAX_WAITERS, Retries, claim_key,
 };
 pub use command::{
-    Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,
-    StepDone, TopicMark, TxnDone, Upkeep,
+    Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, MarkedTopic, Operation, Outcome,
+    Refusal, Step, StepDone, TopicMark, TxnDone, Upkeep,
 };
 pub use fields::Pointer;
 pub use filter::{Comparison, Filter, Operator};

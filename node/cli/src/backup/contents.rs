@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odgm_node_mirror::roster::Roster;
 pub(crate) use odgm_shard_client::copy::Tally;
+use odgm_shard_protocol::model::MarkedTopic;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::collection::MAX_PARTITIONS;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
@@ -38,6 +39,9 @@ pub(crate) struct Header {
     /// The robots of the collections that have any, by the name of the collection.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) robots: BTreeMap<String, Roster>,
+    /// Likewise, the marks of ROS topics.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) topics: BTreeMap<String, Vec<MarkedTopic>>,
 }
 
 /// The settings of a collection, as its node reported them. Only a node interprets them, so a backup also keeps those
@@ -101,11 +105,16 @@ impl Header {
             left_out: Vec::new(),
             lost: Vec::new(),
             robots: BTreeMap::new(),
+            topics: BTreeMap::new(),
         }
     }
 
     pub(crate) fn add_robots(&mut self, collection: &str, roster: Roster) {
         self.robots.extend((!roster.is_empty()).then(|| (collection.to_owned(), roster)));
+    }
+
+    pub(crate) fn add_topics(&mut self, collection: &str, marks: Vec<MarkedTopic>) {
+        self.topics.extend((!marks.is_empty()).then(|| (collection.to_owned(), marks)));
     }
 
     pub(crate) fn add(&mut self, description: Settings, mut source: Source) {

@@ -99,8 +99,20 @@ impl AdminRequest {
 
 /// Returns whether an operation may change the cluster or a replica.
 pub(crate) fn is_change(op: &str) -> bool {
-    !["list", "status", "snapshots", "overview", "slow", "read", "check", "losses", "plan", "robots"]
-        .contains(&op)
+    ![
+        "list",
+        "status",
+        "snapshots",
+        "overview",
+        "slow",
+        "read",
+        "check",
+        "losses",
+        "plan",
+        "robots",
+        "topics",
+    ]
+    .contains(&op)
 }
 
 /// Answers a query with the result of `answer`. A panic in it is contained: state changes only in the tasks of

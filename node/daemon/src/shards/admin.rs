@@ -22,7 +22,7 @@ use crate::member::table::RunningReplica;
 use crate::peers::messages::NodeRequest;
 use crate::shards::check::check;
 use crate::shards::host::ShardHost;
-use crate::shards::status;
+use crate::shards::{status, topics};
 
 const QUEUE: usize = 16;
 /// Maximum number of snapshot bytes in one reply.
@@ -79,13 +79,15 @@ async fn answer(
         Some("export") => Ok(status::snapshot(&raft(running, "op=export")?.export().await?)),
         Some("check") => check(&host.consistency, running.group, request.parameter("rid")).await,
         Some("read") => read(running, request).await,
+        Some("topics") => topics::list(running).await,
+        Some("mark") => topics::mark(host, running, request.payload()).await,
         Some("compact") => {
             compact(running, request.parameter("rid")).await?;
             Ok(describe(host, running))
         }
         Some(op) => Err(request::unknown_op(
             op,
-            "status, transfer, snapshot, snapshots, export, read, compact or check",
+            "status, transfer, snapshot, snapshots, export, read, compact, check, topics or mark",
         )),
     }
 }

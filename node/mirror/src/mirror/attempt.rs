@@ -15,10 +15,10 @@ use super::compare::DEADLINE_TOLERANCE_MS;
 use super::partition::{Checks, Track};
 use super::pools::Pools;
 use super::prepare::{Plan, Prepared, prepare};
+use super::standby;
 use crate::driver::release;
 use crate::fleet::{Reporter, report_obstacle};
 use crate::problem::{At, Problem, Retry, Side};
-use crate::roster;
 use crate::status::{now_unix_ms, steady_ms};
 
 /// Interval at which each partition is checked for missed changes: while the source changes, and at most.
@@ -63,7 +63,8 @@ fn prepare_and_run<'a>(
                 // The source of a standby is a site, not a robot.
                 let ended = match prepared.target.identity.role {
                     CollectionRole::Standby => {
-                        Box::pin(roster::follow([&prepared.source, &prepared.target], plan.driver, run)).await
+                        Box::pin(standby::accompany([&prepared.source, &prepared.target], plan.driver, run))
+                            .await
                     }
                     _ => {
                         Reporter {

@@ -1,12 +1,17 @@
-//! Makes a target the standby of its source.
+//! Makes a target the standby of its source, with all that it needs besides the objects.
 
+use std::collections::HashSet;
+
+use odgm_shard_client::ClientError;
 use odgm_shard_protocol::model::CollectionRole;
 use serde_json::{Value, json};
 
 use crate::creation::failed_to;
+use crate::driver::Driver;
 use crate::end::End;
 use crate::problem::{Problem, Side};
 use crate::status::Status;
+use crate::{roster, topics};
 
 pub(super) async fn demote(target: &mut End, status: &Status) -> Result<(), Problem> {
     let name = &target.name;
@@ -40,4 +45,42 @@ pub(super) async fn copy_captures(
         Err(error) => return Err(Side::Target.failed(error)),
     }
     Ok(target.identity.capture.clone())
+}
+
+/// Copies the robots and the marks of ROS topics while an attempt runs. No failure here affects the copy of the objects.
+pub(super) async fn accompany(
+    [source, target]: [&End; 2],
+    driver: &Driver,
+    attempt: impl Future<Output = Result<(), Problem>>,
+) -> Result<(), Problem> {
+    let mut failing = HashSet::new();
+    let mut report = |what: &'static str, outcome: Result<(), ClientError>| match outcome {
+        Ok(()) => drop(failing.remove(what)),
+        Err(error) if failing.insert(what) => {
+            driver.status.note(format!("the standby does not get {what}: {error}"))
+        }
+        Err(_) => {}
+    };
+    let mut tag = None;
+    let mut marks = HashSet::new();
+    let mut update = async || {
+        report("the list of robots", Box::pin(roster::copy(source, target, &mut tag)).await);
+        report("the marks of ROS topics", Box::pin(topics::copy(source, target, &mut marks)).await);
+    };
+    if driver.once {
+        attempt.await?;
+        driver.stop.run_until_cancelled(update()).await;
+        return Ok(());
+    }
+    let repeat = async {
+        loop {
+            update().await;
+            tokio::time::sleep(driver.interval).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = attempt => ended,
+        never = repeat => never,
+    }
 }

@@ -269,10 +269,13 @@ pub enum Upkeep {
     TrackClaims,
     /// Marks ROS topics. One that has a message is not marked as deleted. Requires that all nodes read `TOPIC_MARKS`.
     MarkTopics(TopicMark, Vec<ObjectKey>),
+    /// Gives a copy the marks of its source, unless it has later ones. Requires that all nodes read `TOPIC_MARKS`.
+    AdoptTopics(Vec<MarkedTopic>),
 }
 
 /// A fact about a ROS topic that outlasts its messages and its publishers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TopicMark {
     /// The messages so far were deleted, so they are not fetched from their publishers again.
     Deleted,
@@ -285,6 +288,17 @@ impl TopicMark {
     pub const LATCHED_PARAMETER: &str = "_odgm_latched";
     /// The reply if the key has that mark.
     pub const LATCHED_REPLY: &str = "latched";
+}
+
+/// A mark of a ROS topic, as copies of a collection carry it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MarkedTopic {
+    /// The stored key of the topic.
+    pub key: ObjectKey,
+    /// The fact.
+    pub mark: TopicMark,
+    /// The commit time of the mark, NTP64.
+    pub time: u64,
 }
 
 /// A command as submitted by a client.

@@ -5,7 +5,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use odgm_shard_protocol::model::TopicMark;
+use odgm_shard_protocol::model::{MarkedTopic, TopicMark};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::data::{Direction, Keyspace};
 
@@ -17,18 +17,28 @@ use crate::Result;
 
 const KINDS: [(TopicMark, &[u8]); 2] = [(TopicMark::Deleted, b"xd"), (TopicMark::Latched, b"xl")];
 
-pub(super) fn row_key(mark: TopicMark, key: &ObjectKey) -> Bytes {
-    let kind = KINDS.iter().filter(|(it, _)| *it == mark).flat_map(|(_, kind)| *kind);
-    kind.copied().chain(layout::value_key(key)).collect()
+fn prefix_of(mark: TopicMark) -> impl Iterator<Item = u8> {
+    KINDS.into_iter().filter(move |(it, _)| *it == mark).flat_map(|(_, prefix)| prefix.iter().copied())
+}
+
+fn row_key(mark: TopicMark, key: &ObjectKey) -> Bytes {
+    prefix_of(mark).chain(layout::value_key(key)).collect()
+}
+
+/// Stores a mark, unless the topic has a later one of its kind.
+pub(super) fn set(overlay: &mut Overlay<'_>, MarkedTopic { key, mark, time }: &MarkedTopic) -> Result<()> {
+    let (row, time) = (row_key(*mark, key), time.to_be_bytes());
+    if overlay.index_row(&row)?.is_none_or(|stored| stored[..] < time[..]) {
+        overlay.set_index_row(row, Some(Bytes::copy_from_slice(&time)));
+    }
+    Ok(())
 }
 
 /// Stores one of [`ObjectView::moved_topic_marks`].
-pub(super) fn adopt(overlay: &mut Overlay<'_>, moved: &MovedKey) {
-    if let Some((kind, _, time)) = &moved.value
-        && let Some((mark, _)) = KINDS.iter().find(|(_, it)| *it == kind.payload)
-    {
-        overlay.set_index_row(row_key(*mark, &moved.key), Some(time.to_be_bytes().to_vec().into()));
-    }
+pub(super) fn adopt(overlay: &mut Overlay<'_>, MovedKey { key, value, .. }: MovedKey) -> Result<()> {
+    let Some((prefix, _, time)) = value else { return Ok(()) };
+    let Some((mark, _)) = KINDS.into_iter().find(|(_, it)| *it == prefix.payload) else { return Ok(()) };
+    set(overlay, &MarkedTopic { key, mark, time })
 }
 
 impl ObjectView {
@@ -38,25 +48,29 @@ impl ObjectView {
         Ok(row.and_then(|time| time[..].try_into().ok()).map(u64::from_be_bytes))
     }
 
-    /// Returns all marks, for a repartition.
-    pub fn moved_topic_marks(&self) -> Result<Vec<MovedKey>> {
+    /// Returns all marks.
+    pub fn topic_marks(&self) -> Result<Vec<MarkedTopic>> {
         let (start, end) =
             (Bound::Included(Bytes::from_static(b"x")), Bound::Excluded(Bytes::from_static(b"y")));
         let mut marks = Vec::new();
         for row in self.healthy()?.scan(Keyspace::Index, start, end, Direction::Forward) {
             let (row, time) = row?;
-            if let Some((_, kind)) = KINDS.iter().find(|(_, kind)| row.starts_with(kind))
-                && let Row::Key(key) = layout::parse_row(&row[kind.len()..])?
+            if let Some((mark, prefix)) = KINDS.into_iter().find(|(_, prefix)| row.starts_with(prefix))
+                && let Row::Key(key) = layout::parse_row(&row[prefix.len()..])?
                 && let Ok(time) = time[..].try_into().map(u64::from_be_bytes)
             {
-                let kind = Value { payload: Bytes::from_static(kind), ..Value::default() };
-                marks.push(MovedKey {
-                    key,
-                    value: Some((kind, 0, time)),
-                    numbers: Some((0, 0, MovedKey::TOPIC_MARK)),
-                });
+                marks.push(MarkedTopic { key, mark, time });
             }
         }
         Ok(marks)
+    }
+
+    /// Returns all marks, for a repartition.
+    pub fn moved_topic_marks(&self) -> Result<Vec<MovedKey>> {
+        let moved = |MarkedTopic { key, mark, time }| {
+            let prefix = Value { payload: prefix_of(mark).collect(), ..Value::default() };
+            MovedKey { key, value: Some((prefix, 0, time)), numbers: Some((0, 0, MovedKey::TOPIC_MARK)) }
+        };
+        Ok(self.topic_marks()?.into_iter().map(moved).collect())
     }
 }

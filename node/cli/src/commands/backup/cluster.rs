@@ -4,7 +4,7 @@ use std::io;
 
 use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
-use odgm_node_mirror::roster::{self, Roster};
+use odgm_node_mirror::{roster, topics};
 use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
 use odgm_shard_client::{ClientError, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
@@ -38,8 +38,14 @@ pub(super) async fn copy(
         if described["restore"]["complete"] != false {
             let source = inspect(client, &name, description.partitions, &described).await?;
             collections.push((name.clone(), description.partitions, source.incarnation.clone()));
+            if description.others.get("capture").and_then(Value::as_array).is_some_and(|all| !all.is_empty())
+            {
+                let marks = Box::pin(topics::read(client, &name)).await;
+                backup.header.add_topics(name.as_str(), or_warn(marks, "the marks of the ROS topics", &name));
+            }
+            let robots = Box::pin(roster::read(client, &name)).await;
+            backup.header.add_robots(name.as_str(), or_warn(robots, "the list of the robots", &name));
             backup.header.add(description, source);
-            backup.header.add_robots(name.as_str(), robots(client, &name).await);
         } else if names.is_empty() {
             backup.header.left_out.push(name.to_string());
         } else {
@@ -89,11 +95,11 @@ async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<V
     Ok(described)
 }
 
-/// Returns the robots of a collection. Its objects are worth a backup without them.
-async fn robots(client: &GridClient, name: &CollectionName) -> Roster {
-    Box::pin(roster::read(client, name)).await.unwrap_or_else(|error| {
-        output::say(&format!("warning: the backup lacks the list of the robots of {name}: {error}"));
-        Roster::new()
+/// The objects of a collection are worth a backup without the part that could not be read.
+fn or_warn<T: Default>(read: Result<T, ClientError>, part: &str, name: &CollectionName) -> T {
+    read.unwrap_or_else(|error| {
+        output::say(&format!("warning: the backup lacks {part} of {name}: {error}"));
+        T::default()
     })
 }
 

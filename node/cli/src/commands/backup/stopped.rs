@@ -116,9 +116,19 @@ fn inspect(
     let (mut keys, mut problems) = (0, Vec::new());
     for collection in collections {
         let mut holdings = Vec::new();
+        let mut marks = Vec::new();
         for partition in 0..collection.shards.len() {
             anyhow::ensure!(!stop.is_cancelled(), "interrupted");
-            holdings.push(node.read(collection, partition, |_| Ok(()))?);
+            holdings.push(node.read(collection, partition, |view| {
+                // Damage to these rows must not prevent a backup of the objects.
+                match view.topic_marks() {
+                    Ok(read) => marks.extend(read),
+                    Err(error) => {
+                        output::say(&format!("warning: the backup lacks marks of ROS topics: {error}"))
+                    }
+                }
+                Ok(())
+            })?);
             bar.inc(1);
         }
         // After a loss, the backup is no later state of earlier ones, so --keep deletes none of them.
@@ -144,6 +154,7 @@ fn inspect(
         let name = collection.spec.name.as_str();
         header
             .add_robots(name, serde_json::from_value::<Listed>(node.roster(name))?.syncs.unwrap_or_default());
+        header.add_topics(name, marks);
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));
     }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use odgm_node_mirror::roster::{self, Roster};
+use odgm_node_mirror::topics;
 use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::model::Ancestor;
@@ -187,7 +188,7 @@ impl Target {
 
     /// Applies the description, and opens the collection to clients.
     pub(super) async fn open(&self, client: &GridClient, backup: &Backup) -> Result<(), Failure> {
-        Box::pin(self.adopt_robots(client, backup)).await?;
+        Box::pin(self.adopt(client, backup)).await?;
         // A collection that existed keeps these.
         let update = self.description.without(&["replicas", "storage", "partition_by"]);
         let ancestor = self.ancestor(backup).map(|ancestor| json!(ancestor).to_string());
@@ -198,25 +199,26 @@ impl Target {
         self.await_partitions(client, false).await
     }
 
-    /// Lists the robots of the backup. They name the collection, so they would not find a copy with another name.
-    async fn adopt_robots(&self, client: &GridClient, backup: &Backup) -> Result<(), ClientError> {
-        let Some(robots) =
-            backup.header.robots.get(&self.source).filter(|_| self.source == self.name.as_str())
-        else {
-            return Ok(());
-        };
-        match roster::adopt(client, &self.name, robots, &Roster::new()).await {
+    /// Restores the marks of ROS topics and the list of robots.
+    async fn adopt(&self, client: &GridClient, Backup { header, .. }: &Backup) -> Result<(), ClientError> {
+        let or_warn = |adopted: Result<(), ClientError>, part: &str, verb: &str| match adopted {
             Err(error)
                 if matches!(error.code(), Some(Code::InvalidParameter | Code::Unsupported | Code::Quota)) =>
             {
-                output::say(&format!(
-                    "warning: the list of the robots of {} was not restored: {error}",
-                    self.name
-                ));
+                output::say(&format!("warning: {part} of {} {verb} not restored: {error}", self.name));
                 Ok(())
             }
             adopted => adopted,
+        };
+        if let Some(marks) = header.topics.get(&self.source) {
+            or_warn(topics::adopt(client, &self.name, marks).await, "the marks of the ROS topics", "were")?;
         }
+        // Robots name the collection, so they would not find a copy with another name.
+        if let Some(robots) = header.robots.get(&self.source).filter(|_| self.source == self.name.as_str()) {
+            let adopted = roster::adopt(client, &self.name, robots, &Roster::new()).await;
+            or_warn(adopted, "the list of the robots", "was")?;
+        }
+        Ok(())
     }
 
     /// Describes what the backup has of its source, so that syncs can tell its values from later ones.

@@ -45,7 +45,7 @@ impl Executor<'_, '_> {
         }
         for moved in handoff.keys {
             if moved.is(MovedKey::TOPIC_MARK) {
-                topic_marks::adopt(self.overlay, &moved);
+                topic_marks::adopt(self.overlay, moved)?;
             } else {
                 self.adopt_key(moved, handoff.clock.map(|(_, commit_time)| commit_time))?;
             }

@@ -1,6 +1,6 @@
 //! Runs the maintenance commands that a replica proposes.
 
-use odgm_shard_protocol::model::{PastRule, TopicMark};
+use odgm_shard_protocol::model::{MarkedTopic, PastRule, TopicMark};
 use odgm_storage::data::Keyspace;
 
 use super::{Executor, Tried};
@@ -53,14 +53,16 @@ impl Executor<'_, '_> {
                 values.iter().try_for_each(|(key, time)| outdated::mark(self.overlay, key, *time))?;
             }
             Upkeep::MarkTopics(mark, keys) => {
-                let time = self.counters.commit_time.max(self.counters.log_time).to_be_bytes();
+                let time = self.counters.commit_time.max(self.counters.log_time);
                 for key in keys {
                     let has_samples = key.entry.is_none() && self.overlay.head(&key.object)?.is_some();
                     if mark != TopicMark::Deleted || !(has_samples || self.has_value(&key)?) {
-                        self.overlay
-                            .set_index_row(topic_marks::row_key(mark, &key), Some(time.to_vec().into()));
+                        topic_marks::set(self.overlay, &MarkedTopic { key, mark, time })?;
                     }
                 }
+            }
+            Upkeep::AdoptTopics(marks) => {
+                marks.iter().try_for_each(|it| topic_marks::set(self.overlay, it))?
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
