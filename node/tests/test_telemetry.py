@@ -40,6 +40,20 @@ def test_a_file_crosses_a_slow_link_once_despite_a_cut(tmp_path: Path, proxy: Pr
     assert (tmp_path / "copy").read_bytes() == bag.read_bytes() and proxy.request_bytes < size * 1.5
 
 
+def test_a_value_arrives_when_a_fast_link_turns_slow(tmp_path: Path, proxy: Proxy, things: odgm.Collection) -> None:
+    robot = robot_of(tmp_path, proxy.endpoint, things.name)
+    robot.config["mirror"][0]["timeout"] = "5s"
+    with started(robot) as onboard:
+        local = onboard.collection(things.name)
+        for number in range(3):
+            local.put(f"r7:{number}", os.urandom(1_000_000))
+            assert onboard.synced(things.name, wait=DEADLINE)
+        proxy.request_bytes_per_second = 30_000
+        local.put("r7:scan", value := os.urandom(300_000))
+        assert onboard.synced(things.name, wait=2 * DEADLINE)
+    assert things.get("r7:scan").value == value
+
+
 @pytest.mark.parametrize("disk", ["new", "earlier"])
 def test_a_mirror_goes_on_with_another_disk_and_deletes_nothing(tmp_path, node, things, disk) -> None:
     robot = robot_of(tmp_path, node.endpoint, things.name)

@@ -86,9 +86,9 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
-    /// Returns the size of a part of an upload.
-    pub(crate) fn part_bytes(&self) -> usize {
-        self.up.part.get()
+    /// Returns the size up to which an upload is not split.
+    pub(crate) fn unsplit_bytes(&self) -> usize {
+        self.up.unsplit()
     }
 
     /// Reads a key in one request.

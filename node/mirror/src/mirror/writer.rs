@@ -71,7 +71,7 @@ impl Writer<'_> {
     fn needs_parts(&self, write: &Write) -> bool {
         let End { subset, identity, .. } = self.target;
         !subset.is_whole()
-            && write.size() > self.link.window.bytes().max(self.link.transfers.part_bytes())
+            && write.size() > self.link.window.bytes().max(self.link.transfers.unsplit_bytes())
             && (write.expiry_ms == 0 || write.expiry_ms > now_unix_ms())
             && identity.tag.is_some()
             && identity.meta.replication == "raft"

@@ -38,6 +38,7 @@ pub(super) struct Admitted<'a> {
     /// The size of this request and those before it.
     queued: usize,
     since: Instant,
+    is_complete: bool,
 }
 
 impl Default for Window {
@@ -58,7 +59,7 @@ impl Window {
         let _turn = self.turn.lock().await;
         loop {
             if let Some(queued) = self.state.lock().unpoisoned().admit(bytes) {
-                return Admitted { window: self, bytes, queued, since: Instant::now() };
+                return Admitted { window: self, bytes, queued, since: Instant::now(), is_complete: false };
             }
             self.freed.notified().await;
         }
@@ -66,15 +67,21 @@ impl Window {
 }
 
 impl Admitted<'_> {
-    /// Adapts the limit to the duration of the request, including its retries.
-    pub(super) fn complete(self) {
-        self.window.state.lock().unpoisoned().record(self.queued, self.since.elapsed());
+    /// Notes that the request has succeeded.
+    pub(super) fn complete(mut self) {
+        self.is_complete = true;
     }
 }
 
 impl Drop for Admitted<'_> {
+    /// Adapts the limit to the duration of the request, including its retries.
     fn drop(&mut self) {
-        self.window.state.lock().unpoisoned().in_flight -= self.bytes;
+        let mut state = self.window.state.lock().unpoisoned();
+        state.in_flight -= self.bytes;
+        match self.is_complete {
+            true => state.record(self.queued, self.since.elapsed()),
+            false => state.record_failure(self.queued, self.since.elapsed()),
+        }
         self.window.freed.notify_one();
     }
 }
@@ -93,6 +100,13 @@ impl State {
             sending if sending < TARGET => self.limit = self.limit.max(queued * 2).min(MAX_BYTES),
             sending if sending > TARGET * 2 => self.limit = self.limit.min(queued / 2).max(MIN_BYTES),
             _ => {}
+        }
+    }
+
+    /// A request that ends late and without success tells nothing about the rate, except that it has fallen.
+    fn record_failure(&mut self, queued: usize, took: Duration) {
+        if took > self.round_trip + TARGET * 2 {
+            self.limit = self.limit.min(queued / 2).clamp(MIN_BYTES, FIRST_BYTES);
         }
     }
 }
