@@ -295,3 +295,8 @@ def test_a_clone_with_another_certificate_cannot_report_for_its_sibling(tmp_path
             robot.set_site(secure, **login(name))
             sync(robot)
             assert [it["name"] for it in site.run("fleet")].count("twin") == count
+        # A listener with fixed roles binds no report.
+        for _ in range(2):
+            robot.set_site(site.endpoint)
+            sync(robot)
+            assert [it["name"] for it in site.run("fleet")].count("twin") == 3

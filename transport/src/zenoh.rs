@@ -86,7 +86,6 @@ pub struct ZenohSession {
     links: Arc<TransportGuard>,
     is_client: bool,
     has_login: bool,
-    user: Option<String>,
     tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
@@ -228,7 +227,6 @@ impl ZenohSession {
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
             is_client: options.mode == Mode::Client,
-            user: user_of(options),
             has_login: options.mode == Mode::Client
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
@@ -395,15 +393,6 @@ impl fmt::Debug for ZenohSession {
             .field("name", &self.name)
             .field("id", &self.id())
             .finish_non_exhaustive()
-    }
-}
-
-/// See [`Session::user`].
-fn user_of(options: &SessionOptions) -> Option<String> {
-    let settings = options.settings();
-    match settings.get("transport/auth/usrpwd/user")?.as_str().filter(|_| options.mode == Mode::Client)? {
-        CERTIFICATE_USER => crate::relay::client_name(options).as_deref().map(certificate_holder),
-        user => Some(user.to_owned()),
     }
 }
 
@@ -584,7 +573,13 @@ impl Session for ZenohSession {
     }
 
     fn user(&self) -> Option<String> {
-        self.user.clone()
+        let options = self.tunnels.options();
+        let settings = options.settings();
+        match settings.get("transport/auth/usrpwd/user")?.as_str().filter(|_| self.has_login)? {
+            // The file may have been replaced since the session was opened.
+            CERTIFICATE_USER => crate::relay::client_name(options).as_deref().map(certificate_holder),
+            user => Some(user.to_owned()),
+        }
     }
 
     fn is_client(&self) -> bool {

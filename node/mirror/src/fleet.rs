@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use odgm_shard_client::GridClient;
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::fleet::{INTERVAL, MAX_PROBLEM_CHARS, Report, as_login};
+use odgm_shard_protocol::protocol::fleet::{HAS_LOGIN, INTERVAL, MAX_PROBLEM_CHARS, Report, as_login};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;
 use uuid::Uuid;
@@ -129,29 +129,34 @@ impl Reporter<'_> {
         Some(String::new())
     }
 
-    /// Reports under the login if there is one. The site drops that report if only a certificate has the permission.
+    /// Reports under the login if there is one. The site drops that report unless the login itself has the permission.
     async fn deliver(&self, report: &Report, timeout: Duration) -> Option<Result<(), Refusal>> {
         let End { client, subset, .. } = self.site;
-        let payload = Some(serde_json::json!(report).to_string().into());
-        let send = async |suffix: &str| {
+        let send = async |suffix: &str, report: &Report| {
             let key = subset.key_under(client, "@fleet", suffix)?;
-            match client
-                .session()
-                .call(Call { payload: payload.clone(), ..Call::new(key, timeout) })
-                .ok()?
-                .next()
-                .await?
-            {
+            let payload = Some(serde_json::json!(report).to_string().into());
+            match client.session().call(Call { payload, ..Call::new(key, timeout) }).ok()?.next().await? {
                 Ok(_) => Some(Ok(())),
                 Err(error) => Refusal::decode(&error).map(Err),
             }
         };
-        let Some(user) = client.session().user().filter(|_| self.site.knows_quiet_robots()) else {
-            return send("").await;
-        };
-        match send(&as_login(&user)).await {
-            None if client.roles().await.is_some() => send("").await,
-            reply => reply,
+        let user = client.session().user().filter(|_| self.site.knows_quiet_robots());
+        let send_as_user = async || send(&as_login(user.as_ref()?), report).await;
+        let reply = send_as_user().await;
+        if reply.is_some() || (user.is_some() && client.roles().await.is_none()) {
+            return reply;
+        }
+        match send("", report).await? {
+            // The site answers, so a second silence shows that the robot has lost its login. It becomes a new one.
+            Err(refused) if refused.facts.contains_key(HAS_LOGIN) => match send_as_user().await {
+                None => {
+                    let mut report = report.clone();
+                    report.follows = Some(String::new());
+                    send("", &report).await
+                }
+                reply => reply,
+            },
+            reply => Some(reply),
         }
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use odgm_shard_protocol::protocol::fleet::HAS_LOGIN;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
 use super::record::{Record, hash, start_of};
@@ -35,7 +36,11 @@ impl Clones {
         let id = match started_as(lineage).or_else(|| started_as(follows.as_ref()?)) {
             Some((id, _)) => id.clone(),
             None if record.login.is_empty() && all.values().any(|known| has_start(known, lineage)) => {
-                return Err(Refusal::new(Code::Busy, "this robot reports under a login"));
+                if follows.as_deref() != Some("") {
+                    let refusal = Refusal::new(Code::Busy, "this robot reports under a login");
+                    return Err(refusal.with(HAS_LOGIN, true));
+                }
+                new_id()
             }
             None if all.get(&record.robot).is_none_or(is_open)
                 && (lineage.is_empty() || open().next().is_none()) =>

@@ -77,7 +77,10 @@ pub fn history(incarnation: &str, origin: &str) -> String {
 /// Begins the last two chunks of the key on which a robot reports under its login.
 pub const AS_LOGIN: &str = "/@as/";
 
-/// Returns these chunks. A node with access control lets only this user query them.
+/// The fact of a refusal by which the site tells that the robot belongs to a login.
+pub const HAS_LOGIN: &str = "has_login";
+
+/// Returns the chunks that begin with [`AS_LOGIN`]. A node with access control lets only this user query them.
 pub fn as_login(user: &str) -> String {
     format!("{AS_LOGIN}{:010x}", xxhash_rust::xxh3::xxh3_64(user.as_bytes()) >> 24)
 }
