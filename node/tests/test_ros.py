@@ -423,6 +423,28 @@ def test_a_copy_knows_which_topics_are_deleted_and_latched(robot: list[str], tmp
             until(lambda: is_latched(spare))
 
 
+def test_each_replica_of_an_mst_collection_gets_the_marks_of_topics(tmp_path: Path) -> None:
+    nodes = prepare_cluster(tmp_path, {"name": "latched", "partitions": 1, "replication": "mst", "replicas": 3})
+    marks = [{"key": {"object": name, "entry": None}, "mark": "deleted", "time": 7} for name in "abcd"]
+
+    def ask(node: Node, op: str, payload: Any = None) -> Any:
+        with odgm.connect(node.endpoint) as grid:
+            return grid.admin("shards/latched/0", op, payload)
+
+    with running(nodes), contextlib.ExitStack() as restarted:
+        for invalid in "", "a/b", "*", "x" * 300:
+            with pytest.raises(odgm.Error, match="invalid key"):
+                ask(nodes[0], "mark", [marks[0] | {"key": {"object": invalid, "entry": None}}])
+        # In some round, the serving replica stops, and its successor gets a mark that it misses.
+        for number, mark in enumerate(marks):
+            stopped, other = nodes[number % 3], nodes[(number + 1) % 3]
+            assert stopped.stop() == 0
+            until(lambda other=other, known=marks[:number]: ask(other, "topics") == known)
+            ask(other, "mark", [mark])
+            restarted.enter_context(running([stopped]))
+            until(lambda node=stopped, known=marks[: number + 1]: ask(node, "topics") == known)
+
+
 def test_a_recording_begins_with_the_latched_messages(robot: list[str], node: Node, tmp_path: Path) -> None:
     for publisher in "ab":
         with Ros(robot) as ros:

@@ -24,6 +24,9 @@ pub(super) async fn mark(
 ) -> Result<Value, Refusal> {
     let marks: Vec<MarkedTopic> = serde_json::from_slice(payload)
         .map_err(|error| Refusal::parameter(format!("the payload is not a result of op=topics: {error}")))?;
+    if let Some(at) = marks.iter().position(|mark| !mark.is_valid()) {
+        return Err(Refusal::parameter(format!("mark {} of the payload has an invalid key", at + 1)));
+    }
     if common_formats(&host.member.records()) < TOPIC_MARKS {
         return Err(Refusal::new(Code::Unsupported, "op=mark requires that the upgrade to 0.5 is finalized"));
     }

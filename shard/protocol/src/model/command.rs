@@ -301,6 +301,13 @@ pub struct MarkedTopic {
     pub time: u64,
 }
 
+impl MarkedTopic {
+    /// Returns whether the key is valid, which deserializing does not check.
+    pub fn is_valid(&self) -> bool {
+        self.key.to_string().parse().is_ok_and(|parsed: ObjectKey| parsed == self.key)
+    }
+}
+
 /// A command as submitted by a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {

@@ -25,11 +25,15 @@ fn row_key(mark: TopicMark, key: &ObjectKey) -> Bytes {
     prefix_of(mark).chain(layout::value_key(key)).collect()
 }
 
+pub(super) fn set(overlay: &mut Overlay<'_>, MarkedTopic { key, mark, time }: &MarkedTopic) {
+    overlay.set_index_row(row_key(*mark, key), Some(Bytes::copy_from_slice(&time.to_be_bytes())));
+}
+
 /// Stores a mark, unless the topic has a later one of its kind.
-pub(super) fn set(overlay: &mut Overlay<'_>, MarkedTopic { key, mark, time }: &MarkedTopic) -> Result<()> {
-    let (row, time) = (row_key(*mark, key), time.to_be_bytes());
-    if overlay.index_row(&row)?.is_none_or(|stored| stored[..] < time[..]) {
-        overlay.set_index_row(row, Some(Bytes::copy_from_slice(&time)));
+pub(super) fn merge(overlay: &mut Overlay<'_>, topic: &MarkedTopic) -> Result<()> {
+    let stored = overlay.index_row(&row_key(topic.mark, &topic.key))?;
+    if stored.is_none_or(|stored| stored[..] < topic.time.to_be_bytes()[..]) {
+        set(overlay, topic);
     }
     Ok(())
 }
@@ -38,7 +42,7 @@ pub(super) fn set(overlay: &mut Overlay<'_>, MarkedTopic { key, mark, time }: &M
 pub(super) fn adopt(overlay: &mut Overlay<'_>, MovedKey { key, value, .. }: MovedKey) -> Result<()> {
     let Some((prefix, _, time)) = value else { return Ok(()) };
     let Some((mark, _)) = KINDS.into_iter().find(|(_, it)| *it == prefix.payload) else { return Ok(()) };
-    set(overlay, &MarkedTopic { key, mark, time })
+    merge(overlay, &MarkedTopic { key, mark, time })
 }
 
 impl ObjectView {

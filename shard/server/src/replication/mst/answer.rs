@@ -66,6 +66,10 @@ fn answer_request(
             changes = merged.changes;
             Response::Given { held: 0 }
         }
+        Request::Topics(marks) => {
+            table.adopt_topics(marks, now)?;
+            Response::Done
+        }
         Request::Nudge => Response::Done,
         Request::Recall => Response::Recalled(table.promise_of(initiator)),
     };

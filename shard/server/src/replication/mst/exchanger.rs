@@ -38,6 +38,11 @@ const MAX_INTERVALS_SENDING: u32 = 10;
 /// exchange resends all missing values.
 const OUT_OF_SPACE_PAUSE_INTERVALS: u32 = 10;
 
+/// Number of intervals after which a replica sends its marks of ROS topics again: regularly, and after a peer has
+/// appeared, whose replica may start a little later.
+const TOPICS_INTERVALS: u32 = 60;
+const TOPICS_INTERVALS_AFTER_RECONNECT: u32 = 2;
+
 /// Tracks entries that were sent but not yet confirmed by an exchange; they are not acknowledged
 /// individually.
 #[derive(Debug, Default)]
@@ -89,6 +94,7 @@ pub(super) async fn run<R: Runtime>(
     let mut known: BTreeMap<ReplicaId, Peer> = BTreeMap::new();
     let mut unconfirmed = Unconfirmed::default();
     let mut next = R::Instant::now();
+    let mut topics_in = TOPICS_INTERVALS;
     while !context.has_failed() {
         peers.borrow_and_update();
         context.update_role();
@@ -109,6 +115,11 @@ pub(super) async fn run<R: Runtime>(
                 context.fail(&error);
                 break;
             }
+            topics_in -= 1;
+            if topics_in == 0 {
+                topics_in = TOPICS_INTERVALS;
+                send_topics::<R>(&context).await;
+            }
         }
         let (mut partners, mut asked) = (Vec::new(), Vec::new());
         if context.is_placed() {
@@ -116,6 +127,9 @@ pub(super) async fn run<R: Runtime>(
                 let reachable = context.router.sees(other.node);
                 let peer = known.entry(other.replica).or_default();
                 let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
+                if reconnected {
+                    topics_in = topics_in.min(TOPICS_INTERVALS_AFTER_RECONNECT);
+                }
                 if peer.pause > 0 {
                     peer.pause -= u32::from(is_due);
                     continue;
@@ -185,6 +199,12 @@ pub(super) async fn run<R: Runtime>(
 
 fn peer_state(known: &BTreeMap<ReplicaId, Peer>, replica: ReplicaId) -> Peer {
     known.get(&replica).copied().unwrap_or_default()
+}
+
+async fn send_topics<R: Runtime>(context: &Arc<MstContext>) {
+    let reading = context.clone();
+    let messages = R::blocking(move || message::topics(&reading.table.lock().unpoisoned())).await;
+    context.send_to_others(&messages);
 }
 
 /// Runs the table's periodic maintenance: adjusts deadlines and removes old tombstones.

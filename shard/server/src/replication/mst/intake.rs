@@ -17,7 +17,7 @@ use crate::replication::just_resumed;
 use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
-use crate::state::Operation;
+use crate::state::{Command, Operation, Upkeep};
 
 /// Writes client commands until the queue is closed, `stop` is cancelled, or the data layer fails.
 pub(super) async fn write<R: Runtime>(
@@ -59,10 +59,19 @@ pub(super) async fn write<R: Runtime>(
             }
             let (given, waiters): (Vec<_>, Vec<_>) =
                 taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
+            let marks_topics = given.iter().any(|command: &Command| {
+                matches!(
+                    command.operation,
+                    Operation::Upkeep(Upkeep::MarkTopics(..) | Upkeep::AdoptTopics(_))
+                )
+            });
             let written = now.and_then(|now| {
                 let Written { outcomes, changes, entries } =
                     table.write(given, now, window_ms, durability)?;
-                let messages = message::push(&mut table, entries, now);
+                let mut messages = message::push(&mut table, entries, now);
+                if marks_topics {
+                    messages.extend(message::topics(&table));
+                }
                 (writing.sink)(changes);
                 writing.update_digest(&table);
                 drop(table);

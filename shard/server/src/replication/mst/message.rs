@@ -1,6 +1,7 @@
 //! The messages that replicas send within and outside an exchange.
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::MarkedTopic;
 use serde::{Deserialize, Serialize};
 
 use super::item::{Entry, Mark};
@@ -12,6 +13,8 @@ use crate::{Error, Result, codec};
 const VERSION: u8 = 1;
 /// Approximate size of the entries in one message; at least one entry is always included.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
+/// Maximum number of marks in one message.
+const BATCH_TOPICS: usize = 256;
 
 /// A request from the initiator of an exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,9 @@ pub(super) enum Request {
     Nudge,
     /// Asks for the latest time that the sender has promised to stamp after.
     Recall,
+    /// Delivers the sender's marks of ROS topics, which are no entries of the tree. Only a replica in a cluster of the
+    /// format `TOPIC_MARKS` has any.
+    Topics(Vec<MarkedTopic>),
 }
 
 /// A range with few items.
@@ -111,6 +117,13 @@ pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
         }
     }
     messages
+}
+
+/// Encodes all marks of ROS topics for another replica. Blocks on disk I/O.
+pub(super) fn topics(table: &MstTable) -> Vec<Bytes> {
+    // The next exchange or request reports a failure of the data layer.
+    let marks = table.view().topic_marks().unwrap_or_default();
+    marks.chunks(BATCH_TOPICS).map(|marks| encode(&Request::Topics(marks.to_vec()))).collect()
 }
 
 /// Encodes one batch of this replica's entries for handover to a remaining replica, and returns where the

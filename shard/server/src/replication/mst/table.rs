@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::{MarkedTopic, Operation, Upkeep};
 use odgm_shard_protocol::object::{ObjectKey, ReplicaId};
 use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
 
@@ -273,6 +274,20 @@ impl MstTable {
         }
         merged.changes = self.commit(edit, durability)?;
         Ok(merged)
+    }
+
+    /// Stores those marks of another replica that are later than the own ones.
+    pub(super) fn adopt_topics(&mut self, mut marks: Vec<MarkedTopic>, now: u64) -> Result<()> {
+        let view = self.view();
+        marks.retain(|it| {
+            it.is_valid() && view.topic_mark(it.mark, &it.key).is_ok_and(|own| own < Some(it.time))
+        });
+        if self.has_space && !marks.is_empty() {
+            let command = Command { rid: None, operation: Operation::Upkeep(Upkeep::AdoptTopics(marks)) };
+            // This command must not make the table forget a request id.
+            self.write(vec![command], now, u64::MAX, Durability::Now)?;
+        }
+        Ok(())
     }
 
     /// Deletes keys whose deadline has passed.

@@ -57,12 +57,12 @@ impl Executor<'_, '_> {
                 for key in keys {
                     let has_samples = key.entry.is_none() && self.overlay.head(&key.object)?.is_some();
                     if mark != TopicMark::Deleted || !(has_samples || self.has_value(&key)?) {
-                        topic_marks::set(self.overlay, &MarkedTopic { key, mark, time })?;
+                        topic_marks::set(self.overlay, &MarkedTopic { key, mark, time });
                     }
                 }
             }
             Upkeep::AdoptTopics(marks) => {
-                marks.iter().try_for_each(|it| topic_marks::set(self.overlay, it))?
+                marks.iter().try_for_each(|it| topic_marks::merge(self.overlay, it))?
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
