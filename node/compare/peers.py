@@ -1,12 +1,14 @@
 """Runs the same load against three nodes each of odgm, etcd and NATS on this machine, and prints medians.
 
-peers.py LOAD PROGRAM... [--system NAME]... [--workload NAME]... [--sync-ms MS] [--rtt-ms MS]
+peers.py LOAD PROGRAM... [--system NAME]... [--workload NAME]... [--open] [--sync-ms MS] [--rtt-ms MS]
 
-LOAD is the program in `peers/`, and each PROGRAM is a build of odgm. `etcd` and `nats-server` must be on the PATH.
+LOAD is the program in `peers/`, and each PROGRAM is a build of odgm. `etcd`, `etcdctl`, `nats-server` and
+`openssl` must be on the PATH. Without `--open`, all connections use TLS, and the clients log in as an ordinary user.
 The systems take turns. Each turn starts a new cluster, so that only one runs at a time. A turn that fails
 is reported and left out, and the exit code is then 1.
 
 `written_per_byte` is what a node writes to storage during the measurement, per byte of the values put.
+`delivered` is the share of the events that the watchers received in time, and `resident_mib` the memory of a node.
 `--sync-ms` and `--rtt-ms` need root, `cc` and `ip`. `--sync-ms` also needs Linux 6.9, and keeps the data in memory.
 """
 import argparse
@@ -14,7 +16,9 @@ import contextlib
 import itertools
 import json
 import math
+import os
 import pathlib
+import resource
 import signal
 import socket
 import statistics
@@ -29,21 +33,17 @@ from collections.abc import Callable, Iterator, Sequence
 from hardware.disk import measure_sync_ms, slow_disk
 from hardware.host import INTERRUPTS, cleanup, compile_helper, isolate
 from hardware.network import Host, measure_round_trip_ms, slow_network
+from peer_clusters import NATS, ODGM, Cluster, Secrets
 
 NODES = range(3)
 LOOPBACK = [Host() for _ in NODES]
-WORKLOADS = ["get:64", "trickle", "put:64", "put:1", "event", "put:1024", "large:16"]
-# The client and the number of partitions.
-ODGM = {"rust": ("odgm", 4), "zenoh": ("zenoh:4", 4), "rust-1": ("odgm", 1),
-        "rust-64": ("odgm", 64), "zenoh-64": ("zenoh:64", 64)}
-# The sync interval.
-NATS = {"nats-synced": "always", "nats": "2m"}
+# Those that leave more data or connections behind come last.
+WORKLOADS = ["get:64", "trickle", "list", "mixed:64", "put:64", "put:1", "event", "put:64+watchers:10", "put:1024",
+             "put:64+idle:300", "large:16"]
 COLUMNS = {"rate": ",.0f", "p50_ms": ".2f", "p99_ms": ".2f", "server_us": ".0f", "client_us": ".0f", "cores": ".2f",
-           "written_per_byte": ".2f"}
+           "written_per_byte": ".2f", "delivered": ".2f", "resident_mib": ".0f"}
 
 Ports = list[list[int]]
-# The same ports as HOST:PORT.
-Endpoints = list[list[str]]
 Result = dict[str, float | None]
 
 
@@ -52,39 +52,6 @@ def free_ports() -> Ports:
     with contextlib.ExitStack() as stack:
         return [[stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
                 for _ in NODES]
-
-
-def odgm(program: str, partitions: int, endpoints: Endpoints, directory: pathlib.Path) -> Iterator[list[str]]:
-    for node, (client, peer, http) in enumerate(endpoints):
-        config = directory / f"{node}.yaml"
-        config.write_text(json.dumps({
-            "node": {"name": f"odgm-{node}", "data_dir": f"disk-{node}/data"},
-            "cluster": {"listen": [f"tcp/{peer}"], "peers": [f"tcp/{it[1]}" for it in endpoints],
-                        "expected_nodes": 3, "bootstrap": "odgm-0"},
-            "zenoh": {"listen": [f"tcp/{client}"]},
-            "http": {"listen": http},
-            "collections": [{"name": "default", "partitions": partitions, "replicas": 3}],
-        }))
-        yield [program, "start", "--config", str(config)]
-
-
-def etcd(endpoints: Endpoints) -> Iterator[list[str]]:
-    members = ",".join(f"etcd-{node}=http://{endpoints[node][1]}" for node in NODES)
-    for node in NODES:
-        client, peer, http = (f"http://{it}" for it in endpoints[node])
-        yield ["etcd", "--name", f"etcd-{node}", "--initial-cluster", members, "--listen-client-urls", client,
-               "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-               "--listen-metrics-urls", http, "--data-dir", f"disk-{node}/data"]
-
-
-def nats(sync: str, endpoints: Endpoints, directory: pathlib.Path) -> Iterator[list[str]]:
-    (directory / "nats.conf").write_text(f'jetstream {{ sync_interval: "{sync}" }}')
-    routes = ",".join(f"nats://{it[1]}" for it in endpoints)
-    for node, (client, peer, http) in enumerate(endpoints):
-        address, port = client.split(":")
-        yield ["nats-server", "--config", "nats.conf", "--name", f"nats-{node}", "--store_dir", f"disk-{node}/data",
-               "--addr", address, "--port", port, "--cluster_name", "bench", "--routes", routes,
-               "--cluster", f"nats://{peer}", "--http_port", http.split(":")[1]]
 
 
 def until(what: str, holds: Callable[[], bool]) -> None:
@@ -141,23 +108,21 @@ def turn(system: str, program: str, machines: Machines, arguments: argparse.Name
     with cleanup() as stack:
         directory, ports = machines.new_disks(stack), free_ports()
         endpoints = [[f"{host.address}:{port}" for port in it] for host, it in zip(machines.hosts, ports)]
-        if system in ODGM:
-            client, health, commands = ODGM[system][0], "readyz", odgm(program, ODGM[system][1], endpoints, directory)
-        elif system in NATS:
-            client, health, commands = "nats", "healthz", nats(NATS[system], endpoints, directory)
-        else:
-            client, health, commands = "etcd", "health", etcd(endpoints)
+        secrets = None if arguments.open else Secrets(directory, [host.address for host in machines.hosts])
+        cluster = Cluster(system, program, endpoints, directory, secrets)
         pids = []
-        for host, command in zip(machines.hosts, commands):
+        for host, command in zip(machines.hosts, cluster.commands()):
             with host.entered():
                 node = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
                 stack.enter_context(node)
                 stack.callback(node.kill)
             pids.append(str(node.pid))
-        until("the nodes are not ready", lambda: is_ready(ports, machines.hosts, health))
+        until("the nodes are not ready", lambda: is_ready(ports, machines.hosts, cluster.health_path))
+        cluster.require_logins()
         time.sleep(1)
-        load = [arguments.load, client, ",".join(it[0] for it in endpoints), ",".join(pids), arguments.seconds]
-        ended = subprocess.run([*load, *arguments.workload], stdout=subprocess.PIPE, check=False)
+        load = [arguments.load, cluster.client, ",".join(it[0] for it in endpoints), ",".join(pids), arguments.seconds]
+        environment = os.environ | (secrets.environment if secrets else {})
+        ended = subprocess.run([*load, *arguments.workload], env=environment, stdout=subprocess.PIPE, check=False)
     yield from map(json.loads, ended.stdout.splitlines())
     ended.check_returncode()
 
@@ -173,7 +138,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("load")
     parser.add_argument("programs", type=pathlib.Path, nargs="+")
     parser.add_argument("--system", action="append", choices=[*ODGM, "etcd", *NATS])
-    parser.add_argument("--workload", action="append", help="put:CALLERS, large:CALLERS, get:CALLERS, event or trickle")
+    parser.add_argument("--workload", action="append", help="see peers/src/workload.rs")
+    parser.add_argument("--open", action="store_true", help="use neither TLS nor logins")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", default="2")
     disk = parser.add_mutually_exclusive_group()
@@ -213,6 +179,9 @@ def compare(machines: Machines, arguments: argparse.Namespace) -> int:
 
 def main() -> None:
     arguments = parse_arguments()
+    # Each watcher needs several descriptors.
+    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     for interrupt in INTERRUPTS:
         if signal.getsignal(interrupt) != signal.SIG_IGN:
             signal.signal(interrupt, lambda number, _: sys.exit(128 + number))
