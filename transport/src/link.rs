@@ -3,8 +3,8 @@
 //! There is one inbox per node and class, and one declared publisher per peer and class. Messages queued for
 //! the same peer share a frame, so that the heartbeats of all shards travel together. Messages are ordered
 //! per peer and flow and delivered at most once. When a peer's presence ends, messages in flight are lost and
-//! requests to it fail immediately. Frames carry the cluster id and, if a secret is set, a MAC. The layout is
-//! in `docs/internals/formats/wire.md`.
+//! requests to it fail immediately. Frames carry the cluster id and, if a secret is set and TLS does not prove it, a MAC.
+//! The layout is in `docs/internals/formats/wire.md`.
 //!
 //! Links of at least 10 Mbit/s are supported ([`LEAST_RATE`]): large messages are split into parts, different
 //! flows are interleaved, and the data in flight is limited to what a heartbeat can wait for.
@@ -100,6 +100,7 @@ impl Links {
             cluster: RwLock::new(Uuid::nil()),
             handler: OnceLock::new(),
             counters,
+            admits_only_nodes: session.admits_only_nodes(),
             options,
         });
         // Declare the inboxes before the presence, so that any node that is visible is also reachable.

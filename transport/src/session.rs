@@ -332,6 +332,11 @@ pub trait Session: Send + Sync + Debug {
         None
     }
 
+    /// Whether every connection is encrypted, and leads to a holder of the cluster secret.
+    fn admits_only_nodes(&self) -> bool {
+        false
+    }
+
     /// Whether this is a client. Even without a login, the port to which it connects may restrict it.
     fn is_client(&self) -> bool {
         false

@@ -582,6 +582,10 @@ impl Session for ZenohSession {
         }
     }
 
+    fn admits_only_nodes(&self) -> bool {
+        self.tunnels.options().admits_only_nodes()
+    }
+
     fn is_client(&self) -> bool {
         self.is_client
     }

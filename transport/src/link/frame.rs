@@ -15,6 +15,9 @@ pub const FRAME_VERSION: u8 = 1;
 /// The version of a frame that contains a message kind not in version 1.
 pub(super) const PARTS_VERSION: u8 = 2;
 
+/// What a node announces besides [`PARTS_VERSION`] if its session admits only nodes, so that frames need no MAC.
+pub(super) const UNSIGNED_VERSION: u8 = 3;
+
 const HEADER_BYTES: usize = 48;
 /// Per-message overhead in addition to the body.
 pub(super) const MESSAGE_BYTES: usize = 13;
@@ -193,6 +196,11 @@ pub fn decode(mut frame: Bytes, secrets: &Secrets) -> Result<Decoded, Malformed>
         return Err(Malformed::Garbage);
     }
     Ok(Decoded { header, messages })
+}
+
+/// Returns whether a frame claims to have a MAC.
+pub(super) fn is_signed(frame: &[u8]) -> bool {
+    frame.get(2).is_some_and(|flags| flags & FLAG_MAC != 0)
 }
 
 /// Verifies and strips the MAC.

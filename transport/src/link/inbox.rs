@@ -5,12 +5,13 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::frame::PARTS_VERSION;
+use super::frame::{PARTS_VERSION, UNSIGNED_VERSION, is_signed};
 use super::inner::Inner;
 use super::joiner::Joined;
 use super::queue::Line;
 use super::rpc::OTHER_CLUSTER;
 use super::{Class, Decoded, Header, Incoming, Kind, Malformed, Message, PeerId, ReplyToken, decode, key};
+use crate::secrets::Secrets;
 use crate::session::{Declaration, LivenessHandler, SampleHandler};
 use crate::{Error, Result, Session};
 
@@ -26,6 +27,9 @@ pub(super) fn declare(inner: &Arc<Inner>, session: &dyn Session) -> Result<Vec<B
     declarations.push(session.watch(&key::all_frames(&options.cluster)?, versions(Arc::downgrade(inner)))?);
     declarations.push(session.watch(&key::presences(&options.cluster)?, presence(Arc::downgrade(inner)))?);
     declarations.push(session.announce(&key::frames(options, PARTS_VERSION)?)?);
+    if inner.admits_only_nodes {
+        declarations.push(session.announce(&key::frames(options, UNSIGNED_VERSION)?)?);
+    }
     declarations.push(session.announce(&key::presence(options)?)?);
     Ok(declarations)
 }
@@ -41,8 +45,8 @@ fn frames(inner: Weak<Inner>, class: Class) -> SampleHandler {
 fn versions(inner: Weak<Inner>) -> LivenessHandler {
     Arc::new(move |key, alive| {
         let Some(inner) = inner.upgrade().filter(|_| alive) else { return };
-        if let Some((peer, epoch, PARTS_VERSION..)) = key::parse_frames(key.as_str()) {
-            inner.peers.note_parts(peer, epoch);
+        if let Some((peer, epoch, version)) = key::parse_frames(key.as_str()) {
+            inner.peers.note_version(peer, epoch, version);
         }
     })
 }
@@ -69,7 +73,12 @@ fn presence(inner: Weak<Inner>) -> LivenessHandler {
 impl Inner {
     fn receive(self: &Arc<Self>, class: Class, frame: Bytes) {
         let counters = &self.counters;
-        let decoded = match decode(frame, &self.options.secrets) {
+        let secrets = if self.admits_only_nodes && !is_signed(&frame) {
+            &Secrets::default()
+        } else {
+            &self.options.secrets
+        };
+        let decoded = match decode(frame, secrets) {
             Ok(decoded) if decoded.header.to == self.options.me && decoded.header.class == class => decoded,
             Err(Malformed::Mac) => {
                 counters.unauthentic.fetch_add(1, Ordering::Relaxed);

@@ -23,6 +23,8 @@ use crate::{Error, Result};
 
 pub(super) struct Inner {
     pub(super) options: LinkOptions,
+    /// See [`Session::admits_only_nodes`](crate::Session::admits_only_nodes).
+    pub(super) admits_only_nodes: bool,
     pub(super) timer: Arc<dyn Timer>,
     pub(super) cluster: RwLock<Uuid>,
     pub(super) handler: OnceLock<IncomingHandler>,

@@ -42,6 +42,7 @@ impl Lanes {
             cluster_name: options.cluster.clone(),
             cluster: Mutex::new(Uuid::nil()),
             secrets: options.secrets.clone(),
+            admits_only_nodes: session.admits_only_nodes(),
             queue_bytes: options.queue_bytes,
             frame_bytes: options.frame_bytes,
             peers,

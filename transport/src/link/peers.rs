@@ -1,6 +1,6 @@
 //! Tracks the present peers and their supported frame versions through liveliness tokens.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::watch;
@@ -15,9 +15,9 @@ type Present = BTreeMap<PeerId, Vec<(u64, String)>>;
 #[derive(Debug)]
 pub(super) struct Peers {
     present: Mutex<Present>,
-    /// Every peer epoch that has announced support for parts. Support never changes for a process, which may
-    /// reappear after a network partition.
-    parts: Mutex<BTreeSet<(PeerId, u64)>>,
+    /// The highest version that each epoch of a peer has announced. It never changes for a process, which may reappear
+    /// after a network partition.
+    versions: Mutex<BTreeMap<(PeerId, u64), u8>>,
     names: watch::Sender<BTreeMap<PeerId, String>>,
 }
 
@@ -25,7 +25,7 @@ impl Default for Peers {
     fn default() -> Self {
         Peers {
             present: Mutex::default(),
-            parts: Mutex::default(),
+            versions: Mutex::default(),
             names: watch::Sender::new(BTreeMap::new()),
         }
     }
@@ -45,15 +45,16 @@ impl Peers {
         self.lock().get(&peer).is_some_and(|starts| starts.iter().any(|start| start.0 == epoch))
     }
 
-    /// Records that this epoch of a peer supports messages in parts.
-    pub(super) fn note_parts(&self, peer: PeerId, epoch: u64) {
-        self.parts.lock().unpoisoned().insert((peer, epoch));
+    pub(super) fn note_version(&self, peer: PeerId, epoch: u64, version: u8) {
+        let mut versions = self.versions.lock().unpoisoned();
+        let known = versions.entry((peer, epoch)).or_default();
+        *known = version.max(*known);
     }
 
-    /// Returns whether the newest epoch of a peer supports messages in parts.
-    pub(super) fn reads_parts(&self, peer: PeerId) -> bool {
+    /// Returns whether the newest epoch of a peer has announced this version or a later one.
+    pub(super) fn reads(&self, peer: PeerId, version: u8) -> bool {
         let Some(epoch) = self.epoch(peer) else { return false };
-        self.parts.lock().unpoisoned().contains(&(peer, epoch))
+        self.versions.lock().unpoisoned().get(&(peer, epoch)).is_some_and(|known| *known >= version)
     }
 
     pub(super) fn names(&self) -> watch::Receiver<BTreeMap<PeerId, String>> {

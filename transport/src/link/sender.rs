@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::select;
 use uuid::Uuid;
 
+use super::frame::{PARTS_VERSION, UNSIGNED_VERSION};
 use super::outbox::{Lane, Outbox, Step};
 use super::peers::Peers;
 use super::stats::Counters;
@@ -24,6 +25,7 @@ pub(super) struct Shared {
     pub(super) cluster_name: String,
     pub(super) cluster: Mutex<Uuid>,
     pub(super) secrets: Secrets,
+    pub(super) admits_only_nodes: bool,
     pub(super) queue_bytes: usize,
     pub(super) frame_bytes: usize,
     pub(super) peers: Arc<Peers>,
@@ -43,7 +45,7 @@ pub(super) struct Sender {
 
 impl Sender {
     fn next(&self) -> Step {
-        let parts = self.lane == Lane::Data && self.shared.peers.reads_parts(self.outbox.to);
+        let parts = self.lane == Lane::Data && self.shared.peers.reads(self.outbox.to, PARTS_VERSION);
         let now = self.timer.now();
         self.outbox.lock().next(self.lane, parts, self.shared.frame_bytes, now)
     }
@@ -72,7 +74,9 @@ impl Sender {
             to: self.outbox.to,
             epoch: shared.epoch,
         };
-        let frame = encode(&header, messages, &shared.secrets);
+        let is_proven = shared.admits_only_nodes && shared.peers.reads(header.to, UNSIGNED_VERSION);
+        let secrets = if is_proven { &Secrets::default() } else { &shared.secrets };
+        let frame = encode(&header, messages, secrets);
         let bytes = frame.len() as u64;
         let counters = &shared.counters;
         match self.publisher(class).and_then(|publisher| publisher.put(frame)) {

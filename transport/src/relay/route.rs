@@ -139,6 +139,17 @@ impl SessionOptions {
         (self.unrelayed_listeners(false), connect.collect())
     }
 
+    /// Returns whether the relay checks the certificate of a node on every connection, before any message passes.
+    pub(crate) fn admits_only_nodes(&self) -> bool {
+        let is_encrypted =
+            |endpoint: &String| Route::parse(endpoint).is_some_and(|it| it.protocol.is_encrypted());
+        let (listen, connect) = self.unrelayed_endpoints();
+        self.is_between_nodes()
+            && listen.is_empty()
+            && connect.is_empty()
+            && self.listen.iter().all(is_encrypted)
+    }
+
     /// Returns the listen endpoints that a [protecting](crate::relay::Gateway::protecting) gateway leaves to zenoh.
     pub fn unrelayed_listeners(&self, relays_tcp: bool) -> Vec<&String> {
         self.listen.iter().filter(|endpoint| Route::listened(self, endpoint, relays_tcp).is_none()).collect()

@@ -7,6 +7,7 @@ mod heard;
 mod links;
 mod network;
 mod readers;
+mod signatures;
 mod sim;
 mod slow;
 mod tcp_proxy;
