@@ -208,7 +208,12 @@ impl GridClient {
     }
 
     /// Completes when a request is overdue, and the client's own node reports that its route no longer serves.
-    async fn outdated(&self, route: &Arc<Route>, collection: &CollectionName, partition: Partition) {
+    pub(super) async fn outdated(
+        &self,
+        route: &Arc<Route>,
+        collection: &CollectionName,
+        partition: Partition,
+    ) {
         tokio::time::sleep(OVERDUE).await;
         loop {
             self.poll_meta(collection).await;

@@ -1,12 +1,14 @@
 //! Collects the replies to a list or a replay, and retries the request until its page is complete.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::parameters::hex_16;
 use odgm_shard_protocol::protocol::refusal::former_partition;
 use odgm_shard_protocol::protocol::reply::{Answer, End, decode};
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_transport::Session;
 use odgm_transport::session::Call;
 
 use super::attempt::weight;
@@ -40,7 +42,10 @@ impl GridClient {
         loop {
             // A page may take until the deadline; only a query that ends without a result is worth retrying.
             call.timeout = retry.left();
-            let refusal = match self.collect(plane, self.with_moment(call.clone())).await? {
+            let refusal = match self
+                .collect_directly(plane, (collection, partition), self.with_moment(call.clone()))
+                .await?
+            {
                 Collected::Overflowed { fitting } => {
                     self.shorten(&mut call, fitting)?;
                     continue;
@@ -111,11 +116,34 @@ impl GridClient {
         Ok(complete)
     }
 
-    async fn collect(&self, plane: Plane, call: Call) -> Result<Collected> {
+    /// Asks the node that serves the partition for the page of a list, or else the client's own node.
+    async fn collect_directly(
+        &self,
+        plane: Plane,
+        (collection, partition): (&CollectionName, Partition),
+        call: Call,
+    ) -> Result<Collected> {
+        if plane == Plane::Data
+            && let Some(route) = self.route(collection, partition)
+        {
+            tokio::select! {
+                biased;
+                collected = self.collect(&route.session, plane, call.clone()) => match collected {
+                    Ok(Collected::Nothing) | Err(_) => {}
+                    collected => return collected,
+                },
+                () = self.outdated(&route, collection, partition) => {}
+            }
+            route.suspend();
+        }
+        self.collect(&self.session, plane, call).await
+    }
+
+    async fn collect(&self, session: &Arc<dyn Session>, plane: Plane, call: Call) -> Result<Collected> {
         let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
         let (count_only, is_packed, keys) =
             (has("count=1"), has("pack=1") || has("pack=all"), &self.options.keys);
-        let mut replies = Exchange::start(&self.session, self.moving.as_deref(), call).await?;
+        let mut replies = Exchange::start(session, self.moving.as_deref(), call).await?;
         let (mut events, mut refusals, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(reply) = replies.next().await {
             match decode(reply) {

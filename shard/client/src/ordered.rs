@@ -22,12 +22,14 @@ const CONCURRENT_PAGES: usize = 4;
 
 type Rank = (Option<Indexed>, ObjectKey);
 
-/// A merge in progress. It holds one page of each partition.
+/// A merge in progress. It holds one page of each partition, or the second half of one and the next.
 #[derive(Debug)]
 pub(super) struct Ordered {
     partitions: usize,
-    /// The cursor after the last returned key.
-    cursor: Option<String>,
+    /// The cursor at which the merge began.
+    start: Option<String>,
+    /// The last returned key.
+    returned: Option<Rank>,
     /// The partitions that need another page before any key can be returned, with their cursors.
     exhausted: Vec<(Partition, Option<String>)>,
     /// The pages that have arrived for some of those.
@@ -46,6 +48,10 @@ struct Run {
     page: Page,
     keys: VecDeque<(Option<Indexed>, Listed)>,
     next: Option<String>,
+    /// The number of keys that the page had.
+    length: usize,
+    /// The following page, if it was fetched together with one that was needed.
+    ahead: Option<Box<Run>>,
 }
 
 impl Ordered {
@@ -55,7 +61,8 @@ impl Ordered {
             (0..partitions).rev().map(|partition| (Partition(partition), cursor.clone())).collect();
         Ordered {
             partitions: partitions as usize,
-            cursor,
+            start: cursor,
+            returned: None,
             exhausted,
             fetched: VecDeque::new(),
             runs: BTreeMap::new(),
@@ -64,8 +71,13 @@ impl Ordered {
         }
     }
 
+    /// Returns the cursor after the last returned key.
     pub(super) fn cursor(&self) -> Option<String> {
-        self.cursor.clone()
+        match &self.returned {
+            Some((Some(value), key)) => Some(cursor::encode_hit(&value.0, key)),
+            Some((None, key)) => Some(cursor::encode(key)),
+            None => self.start.clone(),
+        }
     }
 
     /// Returns the next keys, up to the first one that belongs to another partition. Cancel-safe.
@@ -76,9 +88,18 @@ impl Ordered {
                 // The fewer pages fit, the fewer may be in flight.
                 let most = if self.held_bytes > budget { 1 } else { CONCURRENT_PAGES };
                 let due = self.exhausted.iter().rev().take(most);
-                let runs =
-                    due.map(|(partition, cursor)| self.fetch(pages, *partition, cursor.as_deref(), budget));
-                self.fetched = try_join_all(runs).await?.into();
+                let due = Vec::from_iter(due.map(|(partition, cursor)| (*partition, cursor.as_deref())));
+                // The partitions run out at about the same key, and would otherwise be fetched one after another.
+                let spare = if due.is_empty() || self.held_bytes > budget / 2 { 0 } else { most - due.len() };
+                let early = self.runs.values().filter(|run| run.is_running_out()).take(spare);
+                let early = early.map(|run| (run.page.partition, run.next.as_deref()));
+                let runs = due.iter().copied().chain(early);
+                let runs = runs.map(|(partition, cursor)| self.fetch(pages, partition, cursor, budget));
+                let (needed, mut fetched) = (due.len(), try_join_all(runs).await?);
+                for ahead in fetched.split_off(needed) {
+                    self.keep_ahead(ahead, budget);
+                }
+                self.fetched = fetched.into();
             }
             let Some(run) = self.fetched.pop_front() else {
                 match self.take(pages) {
@@ -122,19 +143,18 @@ impl Ordered {
         if run.keys.is_empty() {
             self.due = Some(partition);
             // Keys that were added since must not appear behind those that were returned.
-            let returned = self.cursor.clone().filter(|_| pages.client.moment.is_none());
+            let returned = self.cursor().filter(|_| pages.client.moment.is_none());
             self.exhausted.push((partition, returned.or(run.next)));
             return None;
         }
         let bound = if is_reversed { self.runs.keys().next_back() } else { self.runs.keys().next() };
-        let count = run.keys.partition_point(|(value, listed)| {
+        let precedes = |(value, listed): &&(Option<Indexed>, Listed)| {
             bound.is_none_or(|((other, key), _)| ((value, &listed.key) <= (other, key)) != is_reversed)
-        });
-        self.cursor = run.keys.get(count.saturating_sub(1)).map(|(value, listed)| match value {
-            Some(value) => cursor::encode_hit(&value.0, &listed.key),
-            None => cursor::encode(&listed.key),
-        });
-        let objects: Vec<_> = run.keys.drain(..count.max(1)).map(|(_, listed)| listed).collect();
+        };
+        // Usually only a few keys precede the next one of another partition.
+        let count = 1 + run.keys.iter().skip(1).take_while(precedes).count();
+        self.returned = run.keys.get(count - 1).map(|(value, listed)| (value.clone(), listed.key.clone()));
+        let objects: Vec<_> = run.keys.drain(..count).map(|(_, listed)| listed).collect();
         self.held_bytes -= objects.iter().map(weight).sum::<usize>();
         let page = Page { objects, ..run.page.clone() };
         self.keep(run);
@@ -166,12 +186,27 @@ impl Ordered {
             Page { partition, revision: end.revision, incarnation: end.incarnation, objects: Vec::new() };
         Ok(Run {
             page,
+            length: objects.len(),
+            ahead: None,
             keys: objects.into_iter().map(|listed| (values.next(), listed)).collect(),
             next: end.next,
         })
     }
 
-    fn keep(&mut self, run: Run) {
+    /// Drops a page that has no key or does not fit. It is fetched again when it is needed.
+    fn keep_ahead(&mut self, ahead: Run, budget: usize) {
+        let bytes: usize = ahead.keys.iter().map(|(_, listed)| weight(listed)).sum();
+        let run = self.runs.values_mut().find(|run| run.page.partition == ahead.page.partition);
+        if let Some(run) = run.filter(|_| bytes > 0 && self.held_bytes + bytes <= budget) {
+            self.held_bytes += bytes;
+            run.ahead = Some(Box::new(ahead));
+        }
+    }
+
+    fn keep(&mut self, mut run: Run) {
+        if let Some(ahead) = run.ahead.take_if(|_| run.keys.is_empty()) {
+            run = *ahead;
+        }
         match run.rank() {
             Some(rank) => drop(self.runs.insert(rank, run)),
             None if run.next.is_some() => self.exhausted.push((run.page.partition, run.next)),
@@ -181,6 +216,10 @@ impl Ordered {
 }
 
 impl Run {
+    fn is_running_out(&self) -> bool {
+        self.next.is_some() && self.ahead.is_none() && (1..=self.length / 2).contains(&self.keys.len())
+    }
+
     fn rank(&self) -> Option<(Rank, Partition)> {
         self.keys.front().map(|(value, listed)| ((value.clone(), listed.key.clone()), self.page.partition))
     }

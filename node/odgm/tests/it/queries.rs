@@ -1,7 +1,7 @@
 //! Filters, aggregates and index order across partitions, on the command line and in the Rust client.
 
 use odgm_harness::{Node, stderr};
-use odgm_shard_client::{ClientError, Find, Number, Operator};
+use odgm_shard_client::{ClientError, Consistency, Find, Number, Operator, Selected};
 use serde_json::json;
 
 const ROBOTS: &str = "collections=[{name: robots, partitions: 4, \
@@ -69,4 +69,36 @@ async fn lists_are_filtered_aggregated_and_merged_in_index_order() {
     let invalid = robots.list("*").filter("/a", Operator::Lt, true).next_page().await;
     assert!(matches!(invalid, Err(ClientError::Invalid(_))), "{invalid:?}");
     client.session().close().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_of_many_pages_has_each_key_once_and_in_order() {
+    let node = Node::start_with(None, &["collections=[{name: default, partitions: 4}]"]);
+    let client = node.client().await;
+    let objects = client.collection("default").unwrap();
+    let mut keys = Vec::from_iter((0..600).map(|number| format!("{number:03}")));
+    futures_util::future::try_join_all(keys.iter().map(|key| objects.put(key, "x").into_future()))
+        .await
+        .unwrap();
+    for (page, is_reversed) in [(7, false), (40, false), (16, true)] {
+        let selected = Selected {
+            collection: objects.name().clone(),
+            pattern: "*".to_owned(),
+            partition: None,
+            values: true,
+            consistency: Consistency::Strongest,
+            page,
+            find: None,
+        };
+        let mut list = client.list(selected);
+        if is_reversed {
+            list = list.reverse();
+            keys.reverse();
+        }
+        let mut listed = Vec::new();
+        while let Some(page) = list.next_page().await.unwrap() {
+            listed.extend(page.objects.iter().map(|it| it.key.to_string()));
+        }
+        assert_eq!((&listed, list.held_bytes()), (&keys, 0));
+    }
 }
