@@ -1,7 +1,8 @@
 //! Replays of the retained changes of a partition, and the history of a key.
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
-use odgm_shard_protocol::protocol::{Code, End, Plane};
+use odgm_shard_protocol::protocol::{Code, End, PartitionChunk, Plane, quiet};
+use odgm_transport::session::{Call, Replies};
 
 use super::error::invalid;
 use super::{Collection, Event, GridClient, Place, Result};
@@ -69,6 +70,18 @@ impl GridClient {
             Err(error) if matches!(error.code(), Some(Code::Compacted | Code::Unsupported)) => Ok(None),
             replayed => Ok(replayed?.0.pop().filter(|event| event.found.revision == at.next)),
         }
+    }
+
+    /// Sends a [`quiet`] request.
+    pub(super) fn ask_quiet(
+        &self,
+        (collection, pattern): (&CollectionName, &str),
+        incarnation: &str,
+        from: &[u64],
+    ) -> Option<Replies> {
+        let key = self.options.keys.matching(Plane::Event, collection, PartitionChunk::Any, pattern).ok()?;
+        let question = quiet::Question::encode(incarnation, from);
+        self.session.call(Call { all: true, ..self.call(key, &[(quiet::PARAMETER, &question)]) }).ok()
     }
 
     /// Retries a replay until a complete page arrives.

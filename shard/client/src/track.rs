@@ -199,10 +199,14 @@ impl Track {
             Phase::Listed | Phase::Following => {
                 let next = self.place.next.max(self.lost_until);
                 self.asked_from = next;
-                Request::Replay(
-                    Place { next, incarnation: self.place.incarnation.clone() },
-                    self.page.min(self.max_page),
-                )
+                let place = Place { next, incarnation: self.place.incarnation.clone() };
+                let limit = self.page.min(self.max_page);
+                let expects_nothing =
+                    self.phase == Phase::Following && self.synced.is_some() && self.pending.is_empty();
+                match expects_nothing && self.object.is_some() && self.commits.is_none() {
+                    true => Request::Check(place, limit),
+                    false => Request::Replay(place, limit),
+                }
             }
         }
     }

@@ -35,6 +35,7 @@ mod point;
 mod quota;
 mod read_ahead;
 mod reads;
+mod recent_objects;
 mod refusal;
 mod replay;
 mod request;
@@ -218,6 +219,7 @@ impl<R: Runtime> ObjectShard<R> {
             deadlines: events.earliest_deadline(),
             waiters: events.waiters(),
             files: events.files(),
+            recent: events.recent_objects(),
             order: order::WriteOrder::default(),
             views: Arc::default(),
             formats: formats.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use odgm_harness::{DEADLINE, Node, program, stderr};
 use odgm_shard_client::{Event, GridClient, Resumed, Seen};
@@ -143,6 +144,31 @@ async fn a_watch_of_one_object_needs_no_replay_for_the_changes_of_others() {
     }
     assert!(live >= 10, "only {live} changes were taken from events");
     client.session().close().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_watch_of_one_object_advances_and_still_finds_a_lost_event() {
+    let node = Node::start_with(None, &["collections=[{name: default, partitions: 2}]"]);
+    let proxy = TcpProxy::to(node.endpoint());
+    let (writer, watcher) = (node.client().await, GridClient::connect(proxy.endpoint()).await.unwrap());
+    let objects = writer.collection("default").unwrap();
+    let mut watch = watcher.collection("default").unwrap().watch_from_now("a").await.unwrap();
+    let began = watch.places().clone();
+    let checked = async {
+        while *watch.places() == began {
+            for number in 0..8 {
+                objects.put(&format!("other-{number}"), "x").await.unwrap();
+            }
+            assert!(tokio::time::timeout(Duration::from_millis(200), watch.next()).await.is_err());
+        }
+    };
+    tokio::time::timeout(DEADLINE, checked).await.unwrap();
+    proxy.there().close();
+    let put = objects.put("a", "lost").await.unwrap();
+    objects.put("other-0", "x").await.unwrap();
+    proxy.there().restore();
+    let (seen, event) = next(&mut watch).await;
+    assert_eq!((seen, event.found.revision), (Seen::Replayed, put.revision));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::bulk::Write;
-use odgm_shard_protocol::protocol::{PartitionChunk, Plane, quiet};
-use odgm_transport::session::Call;
+use odgm_shard_protocol::protocol::quiet;
 
 use super::pace::Pace;
 use crate::{ClientError, Event, GridClient, Listed, Place, Result};
@@ -109,19 +108,12 @@ impl GridClient {
     /// `from` on. Makes one attempt, and omits the partitions that do not confirm it. Needs cluster format 8.
     pub async fn quiet_partitions(
         &self,
-        (collection, pattern): (&CollectionName, &str),
+        selected: (&CollectionName, &str),
         incarnation: &str,
         from: &[u64],
     ) -> BTreeMap<Partition, u64> {
-        let Ok(key) = self.options.keys.matching(Plane::Event, collection, PartitionChunk::Any, pattern)
-        else {
-            return BTreeMap::new();
-        };
-        let question = quiet::Question::encode(incarnation, from);
-        let call = Call { all: true, ..self.call(key, &[(quiet::PARAMETER, &question)]) };
-        let (Ok(mut replies), mut found) = (self.session.call(call), BTreeMap::new()) else {
-            return BTreeMap::new();
-        };
+        let mut found = BTreeMap::new();
+        let Some(mut replies) = self.ask_quiet(selected, incarnation, from) else { return found };
         while found.len() < from.len()
             && let Some(reply) = replies.next().await
         {

@@ -15,6 +15,9 @@ use crate::object::Partition;
 /// The name of the parameter.
 pub const PARAMETER: &str = "quiet";
 
+/// The cluster format from which all nodes know it.
+pub const FORMATS: u32 = 8;
+
 /// What is asked of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {

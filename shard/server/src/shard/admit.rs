@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::past::{PastRequest, Question};
 use odgm_shard_protocol::protocol::request::{self, Body};
 use odgm_shard_protocol::protocol::transfer::Transfer;
@@ -273,6 +274,12 @@ impl<R: Runtime> RequestHandler<R> {
         let Some(replay) = request::replay(keys, shard, query.key.as_str(), &parameters)? else {
             return Ok(None);
         };
+        let object = replay.selection.object().and_then(|id| ObjectId::parse(id).ok());
+        let is_foreign =
+            |id: ObjectId| keys.partitioner().partition(&id, shard.partitions) != shard.partition;
+        if question.is_some() && object.is_some_and(is_foreign) {
+            return Ok(None);
+        }
         self.check_serving()?;
         self.check_restored()?;
         if let Some(quiet::Question { incarnation, from }) = question {

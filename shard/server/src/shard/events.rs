@@ -25,6 +25,7 @@ use super::deadline::EarliestDeadline;
 use super::event_packer::EventPacker;
 use super::files::FileUse;
 use super::metrics::ShardMetrics;
+use super::recent_objects::RecentObjects;
 use super::waiters::Waiters;
 use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, ShardState};
@@ -39,6 +40,19 @@ const QUEUE_BYTES: usize = 16 << 20;
 const BATCHES: usize = 64;
 /// Maximum number of changes published from one view of the history.
 const HISTORY_PAGE: u64 = 1000;
+
+/// The size up to which events fit into one of zenoh's batches, which a congested link drops almost without a wait.
+const UNSPLIT_BYTES: usize = 32 << 10;
+
+/// What publishing some changes involves.
+#[derive(Debug, Clone, Copy)]
+enum Effort {
+    None,
+    /// A few small messages.
+    Sending,
+    /// Reading the history, declaring keys, or sending large messages.
+    Waiting,
+}
 
 /// The changes of whole commands, as far as they fit in the queue.
 struct Commit {
@@ -70,6 +84,7 @@ pub struct EventManager {
     earliest_deadline: Arc<EarliestDeadline>,
     waiters: Arc<Waiters>,
     files: Arc<FileUse>,
+    recent: Arc<RecentObjects>,
 }
 
 impl Debug for EventManager {
@@ -106,6 +121,7 @@ impl EventManager {
             earliest_deadline: Arc::default(),
             waiters: Arc::default(),
             files: Arc::default(),
+            recent: Arc::default(),
         })
     }
 
@@ -167,12 +183,17 @@ impl EventManager {
         self.files.clone()
     }
 
+    pub(super) fn recent_objects(&self) -> Arc<RecentObjects> {
+        self.recent.clone()
+    }
+
     fn enqueue(&self, mut changes: Vec<Change>) {
         changes.retain(|change| change.revision > 0);
         self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.earliest_deadline.note(&changes);
         self.waiters.notify(&changes);
         self.files.note_changes(&changes);
+        self.recent.note(&changes);
         let Some(end) = changes.last().filter(|_| self.publishes()).map(|last| last.revision) else { return };
         let mut queued = self.queued_bytes.load(Ordering::Relaxed);
         let mut taken = 0;
@@ -223,12 +244,16 @@ impl EventManager {
             }
             let commits = std::mem::take(&mut batches);
             let bytes: usize = commits.iter().flat_map(|commit| &commit.changes).map(weight).sum();
-            let waits = publisher.may_wait(&commits) && blocks;
+            let effort = publisher.effort(&commits, bytes);
             let work = move || {
                 publisher.publish_all(commits);
                 publisher
             };
-            publisher = if waits { R::blocking(work).await } else { work() };
+            publisher = match effort {
+                Effort::Sending if blocks => R::seldom_blocking(work).await,
+                Effort::Waiting if blocks => R::blocking(work).await,
+                _ => work(),
+            };
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         // Undeclaring may block on the network.
@@ -266,20 +291,28 @@ struct Publisher {
 
 impl Publisher {
     /// Checks whether this shard's events have subscribers; a later subscriber finds earlier changes in the
-    /// history. Returns whether [`Publisher::publish_all`] may block on disk or network I/O.
-    fn may_wait(&mut self, commits: &[Commit]) -> bool {
+    /// history. Returns what [`Publisher::publish_all`] has to do for commits of this size.
+    fn effort(&mut self, commits: &[Commit], bytes: usize) -> Effort {
         self.has_subscribers =
             self.declared.each_ref().map(|it| it.as_ref().is_none_or(|it| it.has_subscribers()));
-        self.packer.iter_mut().for_each(EventPacker::check_subscribers);
-        let changes = commits.iter().flat_map(|commit| &commit.changes);
-        let has_work = |(change, next): (&Change, u64)| match change.revision == next {
-            true => self.wanted(&change.key).contains(&true),
-            false => self.has_subscribers.contains(&true),
-        };
-        self.packer.as_ref().is_none_or(EventPacker::is_wanted)
-            || changes.zip(self.next..).any(has_work)
-            || self.epoch != self.events.epoch.load(Ordering::SeqCst)
-            || self.events.behind.load(Ordering::SeqCst)
+        let Some(packer) = &mut self.packer else { return Effort::Waiting };
+        packer.check_subscribers();
+        if self.epoch != self.events.epoch.load(Ordering::SeqCst) || self.events.behind.load(Ordering::SeqCst)
+        {
+            return Effort::Waiting;
+        }
+        let sends_packs = packer.is_wanted();
+        let changes = || commits.iter().flat_map(|commit| &commit.changes);
+        let has_gap = changes().zip(self.next..).any(|(change, next)| change.revision != next);
+        if has_gap && (sends_packs || self.has_subscribers.contains(&true)) {
+            Effort::Waiting
+        } else if !sends_packs && !changes().any(|change| self.wanted(&change.key).contains(&true)) {
+            Effort::None
+        } else if bytes <= UNSPLIT_BYTES {
+            Effort::Sending
+        } else {
+            Effort::Waiting
+        }
     }
 
     /// Returns the forms in which the event of a key may have subscribers.

@@ -22,6 +22,7 @@ use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
 use super::order::WriteOrder;
 use super::quota::WriteRate;
+use super::recent_objects::RecentObjects;
 use super::series::Series;
 use super::share::ShareProposer;
 use super::waiters::Waiters;
@@ -61,6 +62,7 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) files: Arc<FileUse>,
+    pub(super) recent: Arc<RecentObjects>,
     pub(super) order: WriteOrder,
     pub(super) views: Arc<HeldViews>,
     /// The formats that all nodes can read.

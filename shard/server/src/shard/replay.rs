@@ -53,6 +53,7 @@ impl<R: Runtime> RequestHandler<R> {
                 format!("revision {} is ahead of the partition, which is at {}", from - 1, history.last);
             return Err(self.compacted(message, history.oldest));
         }
+        let from = self.recent.first_candidate(&replay.selection, from).min(history.last + 1);
         let changes: Box<dyn Iterator<Item = crate::Result<Change>> + Send> =
             match replay.selection.is_of_previous() {
                 true => Box::new(view.replaced(from, &replay.selection).map_err(refusal::of)?),
@@ -99,6 +100,7 @@ impl<R: Runtime> RequestHandler<R> {
         if !history.enabled || !(oldest..=history.last + 1).contains(&from) {
             return Ok(());
         }
+        let from = self.recent.first_candidate(selection, from).min(history.last + 1);
         for change in view.changes_reading(from, history.last, Direction::Forward, |_| false) {
             if selection.contains(&change.map_err(refusal::of)?.key) {
                 return Ok(());
