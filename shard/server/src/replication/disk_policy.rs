@@ -85,8 +85,11 @@ impl DiskPolicy {
         };
         let with_space = peers_that(|report| !report.is_low && !report.is_behind);
         let is_low = measured.state() != DiskSpaceState::Ample;
+        // The higher margin only decides when a shortage ends. If it also limited the values, each refusal would cause the
+        // next one, on a disk that reports no shortage.
+        let space = DiskMeasurement { was_low: is_low, ..measured }.space();
         DiskPolicy {
-            client_bytes: measured.space().value_bytes(),
+            client_bytes: space.value_bytes(),
             accepts_commands: measured.free().covers(Margin::Flush.space()),
             accepts_entries: measured.state() != DiskSpaceState::Full,
             reclaim: match measured.shortage() {
@@ -176,6 +179,15 @@ mod tests {
             ('d', policy.accepts_commands),
         ];
         letters.iter().filter(|(_, accepts)| *accepts).map(|(letter, _)| letter).collect()
+    }
+
+    #[test]
+    fn after_a_refusal_a_value_fits_or_the_node_reports_a_shortage() {
+        for mib in 20..60 {
+            let measured = DiskMeasurement { was_low: true, ..disk(mib, 1000) };
+            let policy = DiskPolicy::decide(&DiskFacts { refused_value: true, ..facts(measured, &[]) });
+            assert_eq!(policy.client_bytes > MIB, !policy.report.is_low, "{mib} MiB");
+        }
     }
 
     #[test]
