@@ -120,6 +120,8 @@ struct Publisher {
     missing: BTreeSet<u32>,
     /// Whether the cache may have further samples that are not stored.
     needs_check: bool,
+    /// Whether a write has replaced its samples so far, whose numbers may be unknown.
+    is_superseded: bool,
     /// The consecutive requests without a reply.
     failures: usize,
     /// The numbers that the last reply covered, and when it arrived.
@@ -215,7 +217,7 @@ impl Publishers {
         if publisher.newest.is_none() {
             (publisher.needs_check, publisher.failures) = (true, 0);
             // ROS sends a heartbeat only after a new sample. Other publishers may repeat theirs.
-            publisher.missing.extend(rmw::is_topic(key.name).then_some(number));
+            publisher.missing.extend((rmw::is_topic(key.name) && !publisher.is_superseded).then_some(number));
         }
         publisher.advance(number);
         self.schedule(key.stored, now + GAP_DELAY);
@@ -261,7 +263,10 @@ impl Publishers {
     /// Gives up the missing samples of a key that a later write replaces.
     pub(super) fn supersede(&mut self, key: &ObjectKey) {
         let topic = self.topics.get_mut(key).into_iter();
-        topic.flat_map(|topic| topic.publishers.values_mut()).for_each(Publisher::clear_work);
+        for publisher in topic.flat_map(|topic| topic.publishers.values_mut()) {
+            publisher.clear_work();
+            publisher.is_superseded = true;
+        }
     }
 
     /// Returns the keys that have publishers.
@@ -272,7 +277,10 @@ impl Publishers {
     /// Has the caches of a key's publishers compared with the stored state.
     pub(super) fn check(&mut self, key: &ObjectKey, now: Duration) {
         let topic = self.topics.get_mut(key).into_iter();
-        topic.flat_map(|topic| topic.publishers.values_mut()).for_each(|it| it.needs_check = true);
+        for publisher in topic.flat_map(|topic| topic.publishers.values_mut()) {
+            publisher.needs_check = true;
+            publisher.is_superseded = false;
+        }
         self.schedule(key, now);
     }
 

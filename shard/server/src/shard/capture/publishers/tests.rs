@@ -135,3 +135,18 @@ fn a_token_is_reported_even_if_its_first_sample_makes_a_request_unnecessary() {
     assert!(publishers.take_due(TICK).is_none());
     assert_eq!([publishers.take_announced(9), publishers.take_announced(9)], [vec![stored], vec![]]);
 }
+
+#[test]
+fn the_late_heartbeat_of_a_deleted_sample_does_not_bring_it_back() {
+    let (capture, stored) = capture(None);
+    let key = Subject { capture: &capture, name: NAME, stored: &stored };
+    let mut publishers = Publishers::default();
+    publishers.set_serving(true, Duration::ZERO);
+    publishers.arrive(key, &sample(0), || Duration::ZERO);
+    publishers.announce(key, ID, true, Duration::ZERO);
+    publishers.supersede(&stored);
+    publishers.heartbeat(key, ID, 0, TICK);
+    let (_, requests) = publishers.take_due(TICK * 10).unwrap();
+    let recovered = publishers.complete(&stored, &requests, vec![(sample(0), false)], TICK * 10);
+    assert_eq!((recovered.samples, recovered.lost), (vec![], 0));
+}
