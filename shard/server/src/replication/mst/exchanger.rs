@@ -38,10 +38,10 @@ const MAX_INTERVALS_SENDING: u32 = 10;
 /// exchange resends all missing values.
 const OUT_OF_SPACE_PAUSE_INTERVALS: u32 = 10;
 
-/// Number of intervals after which a replica sends its marks of ROS topics again: regularly, and after a peer has
-/// appeared, whose replica may start a little later.
-const TOPICS_INTERVALS: u32 = 60;
-const TOPICS_INTERVALS_AFTER_RECONNECT: u32 = 2;
+/// Number of intervals after which a replica sends its marks of ROS topics again. It sends them more often for as many
+/// intervals after a peer has appeared, whose replica starts some time later.
+const TOPICS_INTERVALS: u64 = 60;
+const TOPICS_INTERVALS_AFTER_RECONNECT: u64 = 2;
 
 /// Tracks entries that were sent but not yet confirmed by an exchange; they are not acknowledged
 /// individually.
@@ -94,7 +94,7 @@ pub(super) async fn run<R: Runtime>(
     let mut known: BTreeMap<ReplicaId, Peer> = BTreeMap::new();
     let mut unconfirmed = Unconfirmed::default();
     let mut next = R::Instant::now();
-    let mut topics_in = TOPICS_INTERVALS;
+    let mut since_reconnect = 0;
     while !context.has_failed() {
         peers.borrow_and_update();
         context.update_role();
@@ -115,9 +115,13 @@ pub(super) async fn run<R: Runtime>(
                 context.fail(&error);
                 break;
             }
-            topics_in -= 1;
-            if topics_in == 0 {
-                topics_in = TOPICS_INTERVALS;
+            since_reconnect += 1;
+            let every = if since_reconnect < TOPICS_INTERVALS {
+                TOPICS_INTERVALS_AFTER_RECONNECT
+            } else {
+                TOPICS_INTERVALS
+            };
+            if since_reconnect % every == 0 {
                 send_topics::<R>(&context).await;
             }
         }
@@ -128,7 +132,7 @@ pub(super) async fn run<R: Runtime>(
                 let peer = known.entry(other.replica).or_default();
                 let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
                 if reconnected {
-                    topics_in = topics_in.min(TOPICS_INTERVALS_AFTER_RECONNECT);
+                    since_reconnect = 0;
                 }
                 if peer.pause > 0 {
                     peer.pause -= u32::from(is_due);
