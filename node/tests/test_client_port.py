@@ -78,9 +78,9 @@ def test_readers_beyond_the_budget_get_an_error_instead_of_making_others_wait(cl
         before = metric(node, "odgm_slow_clients_total")
         gets = [reader.get("odgm/default/0/image", timeout=10 * DEADLINE) for reader in readers]
         until(lambda: metric(node, "odgm_slow_clients_total") >= before + 3)
-        assert succeeds(other, "odgm/default/0/image", timeout=DEADLINE)
         # A client does not know of its eviction yet, and must not take the end of a query for an empty result.
         later = [reader.get("odgm/default/0/image?keys=1", timeout=DEADLINE) for reader in readers]
+        assert succeeds(other, "odgm/default/0/image", timeout=DEADLINE)
         wire.reply_bytes_per_second = float("inf")
         assert all(list(get) for get in later)
         results = [[len(reply.ok.payload) if reply.ok else bytes(reply.err.payload) for reply in get] for get in gets]

@@ -213,7 +213,7 @@ def test_a_key_in_the_earlier_spelling_stands_in_until_the_name_is_put(node, gri
 
 @pytest.mark.parametrize("kind", ["captured", "series"])
 def test_all_clients_read_what_was_stored_before_the_capture(node, grid, kind):
-    root, things = uuid.uuid4().hex[:8], create(grid, partitions=4)
+    root, things = f"r{uuid.uuid4().hex[:8]}", create(grid, partitions=4)
     names = [f"{root}/{name}" for name in "abcd"]
     for name in names:
         things.put(name, "earlier", attachment=b"note")
