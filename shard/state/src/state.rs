@@ -40,7 +40,7 @@ pub mod salvage;
 mod sequence;
 pub mod series;
 pub mod table;
-mod topic_marks;
+pub mod topic_marks;
 mod trail;
 #[doc(hidden)]
 pub mod undo;

@@ -267,10 +267,12 @@ pub enum Upkeep {
     MarkOutdated(Vec<(ObjectKey, u64)>),
     /// From now on, claims have tokens, and deliveries are counted. Requires that all nodes read `CLAIM_TOKENS`.
     TrackClaims,
-    /// Marks ROS topics. One that has a message is not marked as deleted. Requires that all nodes read `TOPIC_MARKS`.
-    MarkTopics(TopicMark, Vec<ObjectKey>),
+    /// Marks ROS topics as latched. Requires that all nodes read `TOPIC_MARKS`.
+    MarkLatched(Vec<ObjectKey>),
     /// Gives a copy the marks of its source, unless it has later ones. Requires that all nodes read `TOPIC_MARKS`.
     AdoptTopics(Vec<MarkedTopic>),
+    /// From now on, the delete of a ROS topic also marks it. Requires that all nodes read `TOPIC_MARKS`.
+    MarkDeletes,
 }
 
 /// A fact about a ROS topic that outlasts its messages and its publishers.

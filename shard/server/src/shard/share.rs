@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::budget::{Budget, Limits};
 use crate::Result;
 use crate::cluster::program::{
-    BOUNDED_COMMANDS, CLAIM_TOKENS, ERAS, MARKED_LOCKS, REPLACED_VALUES, SHARED_CHUNKS,
+    BOUNDED_COMMANDS, CLAIM_TOKENS, ERAS, MARKED_LOCKS, REPLACED_VALUES, SHARED_CHUNKS, TOPIC_MARKS,
 };
 use crate::replication::{ShardState, ShardStatus};
 use crate::state::{Command, Operation, Upkeep};
@@ -35,7 +35,7 @@ pub(super) struct ShareProposer {
 }
 
 /// The term and the commands of the last proposal. Another leader may have proposed a different share since.
-type LastProposal = Arc<Mutex<Option<(u64, [Option<Upkeep>; 5])>>>;
+type LastProposal = Arc<Mutex<Option<(u64, [Option<Upkeep>; 6])>>>;
 
 /// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
@@ -114,6 +114,7 @@ impl ShareProposer {
             self.past_rule().map(Upkeep::KeepPast),
             shares_chunks.then_some(Upkeep::ShareChunks),
             tracks_claims.then_some(Upkeep::TrackClaims),
+            (self.formats.load(Ordering::Relaxed) >= TOPIC_MARKS).then_some(Upkeep::MarkDeletes),
         ];
         let wanted = Some((self.status.borrow().term, commands.clone()));
         // Hold the lock until the command is queued, so that no other command overtakes it.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use odgm_shard_protocol::model::TopicMark;
 use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::{Code, CommandRequest, Plane, Refusal};
 use odgm_transport::KeyExpr;
@@ -17,7 +16,6 @@ use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant as _;
 
 use super::budget::Ticket;
-use super::capture::deleted_topics;
 use super::handler::{Finished, RequestHandler};
 use super::traffic::{Kind, Phase, Stopwatch};
 use super::wait::TimeLimits;
@@ -144,15 +142,7 @@ impl<R: Runtime> RequestHandler<R> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         let samples = self.series.admit::<R>(&*self.state, &mut command.operation);
-        let topics = deleted_topics(&command.operation);
-        let outcome = self.propose(command).await.map_err(refusal::of)?;
-        if !topics.is_empty() && !matches!(outcome, Outcome::Refused(_)) {
-            // The delete is applied, so only a refusal with an unknown outcome is true. Its retry sets the mark.
-            let marked = Box::pin(self.mark_topics(TopicMark::Deleted, topics)).await;
-            marked
-                .map_err(|error| Refusal::new(Code::Timeout, format!("the outcome is unknown: {error}")))?;
-        }
-        match outcome {
+        match self.propose(command).await.map_err(refusal::of)? {
             Outcome::Refused(state::Refusal::Quota(exceeded)) => {
                 self.write_rate.give_back(writes);
                 Err(self.limits.borrow().quota.refusal(exceeded))

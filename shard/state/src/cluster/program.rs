@@ -26,7 +26,7 @@ pub const SHARED_CHUNKS: u32 = 8;
 /// The first [`FORMATS`] with [`Upkeep::TrackClaims`](crate::state::Upkeep::TrackClaims).
 pub const CLAIM_TOKENS: u32 = 8;
 
-/// The first [`FORMATS`] with [`Upkeep::MarkTopics`](crate::state::Upkeep::MarkTopics).
+/// The first [`FORMATS`] with [`Upkeep::MarkDeletes`](crate::state::Upkeep::MarkDeletes).
 pub const TOPIC_MARKS: u32 = 8;
 
 /// The first [`FORMATS`] in which a capture keeps its earlier ROS types.

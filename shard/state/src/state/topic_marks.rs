@@ -5,7 +5,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use odgm_shard_protocol::model::{MarkedTopic, TopicMark};
+use odgm_shard_protocol::model::{MarkedTopic, TopicMark, series};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::data::{Direction, Keyspace};
 
@@ -16,6 +16,26 @@ use super::view::ObjectView;
 use crate::Result;
 
 const KINDS: [(TopicMark, &[u8]); 2] = [(TopicMark::Deleted, b"xd"), (TopicMark::Latched, b"xl")];
+
+/// Present once deletes set their marks.
+pub(super) const MARKS_DELETES: Bytes = Bytes::from_static(b"x");
+
+/// A part of the name of every message type.
+const IN_TYPE_NAME: &str = "::dds_::";
+
+/// Returns whether a key has the form of a whole ROS topic, rather than one of its samples.
+pub fn is_topic(key: &ObjectKey) -> bool {
+    key.object.as_str().contains(IN_TYPE_NAME) && series::time_of(key).is_none()
+        || key.entry.as_ref().is_some_and(|entry| entry.as_str().contains(IN_TYPE_NAME))
+}
+
+/// Marks a topic in the command that deletes it. Its publisher does not learn of the delete, and still has the message.
+pub(super) fn note_delete(overlay: &mut Overlay<'_>, key: ObjectKey, time: u64) -> Result<()> {
+    if overlay.index_row(&MARKS_DELETES)?.is_some() {
+        merge(overlay, &MarkedTopic { key, mark: TopicMark::Deleted, time })?;
+    }
+    Ok(())
+}
 
 fn prefix_of(mark: TopicMark) -> impl Iterator<Item = u8> {
     KINDS.into_iter().filter(move |(it, _)| *it == mark).flat_map(|(_, prefix)| prefix.iter().copied())

@@ -19,6 +19,7 @@ mod requests;
 mod rows;
 mod salvage;
 mod table;
+mod topics;
 mod usage;
 
 use std::sync::Arc;

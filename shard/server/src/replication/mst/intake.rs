@@ -17,7 +17,8 @@ use crate::replication::just_resumed;
 use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
-use crate::state::{Command, Operation, Upkeep};
+use crate::state::topic_marks::is_topic;
+use crate::state::{ChangeKind, Command, Operation, Upkeep};
 
 /// Writes client commands until the queue is closed, `stop` is cancelled, or the data layer fails.
 pub(super) async fn write<R: Runtime>(
@@ -60,16 +61,13 @@ pub(super) async fn write<R: Runtime>(
             let (given, waiters): (Vec<_>, Vec<_>) =
                 taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
             let marks_topics = given.iter().any(|command: &Command| {
-                matches!(
-                    command.operation,
-                    Operation::Upkeep(Upkeep::MarkTopics(..) | Upkeep::AdoptTopics(_))
-                )
+                matches!(command.operation, Operation::Upkeep(Upkeep::MarkLatched(_) | Upkeep::AdoptTopics(_)))
             });
             let written = now.and_then(|now| {
                 let Written { outcomes, changes, entries } =
                     table.write(given, now, window_ms, durability)?;
                 let mut messages = message::push(&mut table, entries, now);
-                if marks_topics {
+                if marks_topics || changes.iter().any(|it| it.kind == ChangeKind::Delete && is_topic(&it.key)) {
                     messages.extend(message::topics(&table));
                 }
                 (writing.sink)(changes);

@@ -120,8 +120,9 @@ struct Publisher {
     missing: BTreeSet<u32>,
     /// Whether the cache may have further samples that are not stored.
     needs_check: bool,
-    /// Whether a write has replaced its samples so far, whose numbers may be unknown.
-    is_superseded: bool,
+    /// A missing sample that only the first heartbeat has shown. It may have been stored and replaced since, so a
+    /// check decides.
+    presumed: Option<u32>,
     /// The consecutive requests without a reply.
     failures: usize,
     /// The numbers that the last reply covered, and when it arrived.
@@ -217,7 +218,8 @@ impl Publishers {
         if publisher.newest.is_none() {
             (publisher.needs_check, publisher.failures) = (true, 0);
             // ROS sends a heartbeat only after a new sample. Other publishers may repeat theirs.
-            publisher.missing.extend((rmw::is_topic(key.name) && !publisher.is_superseded).then_some(number));
+            publisher.presumed = rmw::is_topic(key.name).then_some(number);
+            publisher.missing.extend(publisher.presumed);
         }
         publisher.advance(number);
         self.schedule(key.stored, now + GAP_DELAY);
@@ -263,10 +265,7 @@ impl Publishers {
     /// Gives up the missing samples of a key that a later write replaces.
     pub(super) fn supersede(&mut self, key: &ObjectKey) {
         let topic = self.topics.get_mut(key).into_iter();
-        for publisher in topic.flat_map(|topic| topic.publishers.values_mut()) {
-            publisher.clear_work();
-            publisher.is_superseded = true;
-        }
+        topic.flat_map(|topic| topic.publishers.values_mut()).for_each(Publisher::clear_work);
     }
 
     /// Returns the keys that have publishers.
@@ -277,10 +276,7 @@ impl Publishers {
     /// Has the caches of a key's publishers compared with the stored state.
     pub(super) fn check(&mut self, key: &ObjectKey, now: Duration) {
         let topic = self.topics.get_mut(key).into_iter();
-        for publisher in topic.flat_map(|topic| topic.publishers.values_mut()) {
-            publisher.needs_check = true;
-            publisher.is_superseded = false;
-        }
+        topic.flat_map(|topic| topic.publishers.values_mut()).for_each(|it| it.needs_check = true);
         self.schedule(key, now);
     }
 
@@ -343,7 +339,7 @@ impl Publishers {
             let topic = self.topics.get_mut(&key)?;
             let request = |(id, it): (&PublisherId, &Publisher)| Request {
                 publisher: *id,
-                is_check: it.needs_check,
+                is_check: it.needs_check || it.presumed.is_some_and(|number| it.missing.contains(&number)),
                 missing: it.missing.first().zip(it.missing.last()).map(|(first, last)| *first..=*last),
                 depth: topic.depth,
             };
@@ -374,7 +370,7 @@ impl Publishers {
             let Some(publisher) = sample.publisher.and_then(|id| publishers.get_mut(&id)) else { continue };
             let first =
                 *replied.entry(sample.publisher).or_insert_with(|| sample.number.filter(|_| *depth > 1));
-            let is_missing = sample.number.is_some_and(|number| {
+            let is_missing = sample.number.filter(|number| publisher.presumed != Some(*number)).is_some_and(|number| {
                 let is_next = publisher.newest.is_some_and(|newest| newest < number);
                 publisher.missing.contains(&number) || (is_next && !publisher.missing.is_empty())
             });

@@ -2,6 +2,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,11 +23,13 @@ use super::probes::REPLY_TIMEOUT;
 use super::publishers::{Published, Request};
 use super::rmw;
 use crate::cluster::capture::Capture;
+use crate::cluster::program::TOPIC_MARKS;
 use crate::ntp::unix_ms;
 use crate::replication::Role;
 use crate::runtime::Runtime;
 use crate::shard::budget::Limits;
 use crate::shard::handler::RequestHandler;
+use crate::state::{Command, Operation, Upkeep};
 
 /// Maximum number of keys with requests in flight.
 const CONCURRENT_KEYS: usize = 8;
@@ -124,14 +127,15 @@ impl<R: Runtime> Recovery<R> {
         }
         let (mut replies, mut asked) = (Vec::new(), BTreeMap::new());
         for (sample, verdict) in samples.iter().zip(verdicts) {
-            let is_new = match (verdict, sample.publisher) {
+            let is_new: Option<bool> = match (verdict, sample.publisher) {
                 (Verdict::NewIfAfter(time), Some(publisher)) => match asked.entry((publisher, time)) {
                     Entry::Occupied(known) => *known.get(),
                     Entry::Vacant(new) => *new.insert(self.has_published_since(&name, publisher, time).await),
                 },
-                _ => verdict == Verdict::New,
+                _ => Some(verdict == Verdict::New),
             };
-            replies.push((sample.clone(), is_new));
+            // An undecided sample counts as no reply, so it is requested again.
+            replies.extend(is_new.map(|is_new| (sample.clone(), is_new)));
         }
         self.inbox.offer_replies(&capture, &key, &requests, replies);
     }
@@ -139,6 +143,9 @@ impl<R: Runtime> Recovery<R> {
     /// In ROS, only a `transient_local` publisher has a token.
     async fn mark_latched(&self, mut keys: Vec<ObjectKey>) {
         keys.retain(|key| self.inbox.capture_of(key).is_some_and(|(_, name)| rmw::is_topic(&name)));
+        if self.handler.formats.load(Ordering::Relaxed) < TOPIC_MARKS {
+            return;
+        }
         let state = self.handler.state.clone();
         let unmarked = R::seldom_blocking(move || {
             let view = state.view();
@@ -146,22 +153,26 @@ impl<R: Runtime> Recovery<R> {
             keys
         })
         .await;
-        if !unmarked.is_empty()
-            && let Err(error) = self.handler.mark_topics(TopicMark::Latched, unmarked).await
-        {
+        if unmarked.is_empty() {
+            return;
+        }
+        let operation = Operation::Upkeep(Upkeep::MarkLatched(unmarked));
+        if let Err(error) = self.handler.state.write(Command { rid: None, operation }).await {
             tracing::debug!(%error, "failed to mark topics as latched");
         }
     }
 
     /// A cache resolves `now()` by its own clock, so the offset of that clock does not matter. `time` is NTP64.
-    async fn has_published_since(&self, name: &KeyExpr<'static>, publisher: PublisherId, time: u64) -> bool {
+    /// Returns `None` after a timeout.
+    async fn has_published_since(&self, name: &KeyExpr<'static>, publisher: PublisherId, time: u64) -> Option<bool> {
         let (now_ms, changed_ms) = (unix_ms(R::wall_clock()), unix_ms(time));
         // If the clock of this node was set back, as at a boot, the age of the change is unknown.
         if changed_ms > now_ms + MAX_AHEAD_MS {
-            return true;
+            return Some(true);
         }
-        let age_ms = now_ms.saturating_sub(changed_ms);
-        !self.query(name, publisher, 1, format!(";_time=[now(-{age_ms}ms)..]")).await.is_empty()
+        let (age_ms, deadline) = (now_ms.saturating_sub(changed_ms), R::uptime() + REPLY_TIMEOUT);
+        let has_any = !self.query(name, publisher, 1, format!(";_time=[now(-{age_ms}ms)..]")).await.is_empty();
+        (has_any || R::uptime() < deadline).then_some(has_any)
     }
 
     async fn fetch(&self, name: &KeyExpr<'static>, request: &Request) -> VecDeque<Published> {

@@ -52,14 +52,12 @@ impl Executor<'_, '_> {
             Upkeep::MarkOutdated(values) => {
                 values.iter().try_for_each(|(key, time)| outdated::mark(self.overlay, key, *time))?;
             }
-            Upkeep::MarkTopics(mark, keys) => {
-                let time = self.counters.commit_time.max(self.counters.log_time);
-                for key in keys {
-                    let has_samples = key.entry.is_none() && self.overlay.head(&key.object)?.is_some();
-                    if mark != TopicMark::Deleted || !(has_samples || self.has_value(&key)?) {
-                        topic_marks::set(self.overlay, &MarkedTopic { key, mark, time });
-                    }
-                }
+            Upkeep::MarkLatched(keys) => {
+                let (mark, time) = (TopicMark::Latched, self.nothing_done(None).time);
+                keys.into_iter().for_each(|key| topic_marks::set(self.overlay, &MarkedTopic { key, mark, time }));
+            }
+            Upkeep::MarkDeletes => {
+                self.overlay.set_index_row(topic_marks::MARKS_DELETES, Some(Default::default()))
             }
             Upkeep::AdoptTopics(marks) => {
                 marks.iter().try_for_each(|it| topic_marks::merge(self.overlay, it))?

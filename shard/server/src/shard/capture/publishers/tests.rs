@@ -137,16 +137,21 @@ fn a_token_is_reported_even_if_its_first_sample_makes_a_request_unnecessary() {
 }
 
 #[test]
-fn the_late_heartbeat_of_a_deleted_sample_does_not_bring_it_back() {
-    let (capture, stored) = capture(None);
-    let key = Subject { capture: &capture, name: NAME, stored: &stored };
-    let mut publishers = Publishers::default();
-    publishers.set_serving(true, Duration::ZERO);
-    publishers.arrive(key, &sample(0), || Duration::ZERO);
-    publishers.announce(key, ID, true, Duration::ZERO);
-    publishers.supersede(&stored);
-    publishers.heartbeat(key, ID, 0, TICK);
-    let (_, requests) = publishers.take_due(TICK * 10).unwrap();
-    let recovered = publishers.complete(&stored, &requests, vec![(sample(0), false)], TICK * 10);
-    assert_eq!((recovered.samples, recovered.lost), (vec![], 0));
+fn a_check_decides_on_the_sample_of_a_first_heartbeat() {
+    for (series, has_token, is_new) in
+        (0..8).map(|it| ((it & 1 > 0).then_some(TICK), it & 2 > 0, it & 4 > 0))
+    {
+        let (capture, stored) = capture(series);
+        let key = Subject { capture: &capture, name: NAME, stored: &stored };
+        let mut publishers = Publishers::default();
+        publishers.set_serving(true, Duration::ZERO);
+        if has_token {
+            publishers.announce(key, ID, true, Duration::ZERO);
+        }
+        publishers.heartbeat(key, ID, 0, TICK);
+        let (_, requests) = publishers.take_due(TICK * 10).unwrap();
+        assert!(requests[0].is_check);
+        let recovered = publishers.complete(&stored, &requests, vec![(sample(0), is_new)], TICK * 10);
+        assert_eq!((recovered.samples.len(), recovered.lost), (usize::from(is_new), 0));
+    }
 }
