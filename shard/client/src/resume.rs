@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::{Code, End, PartitionChunk, Refusal};
@@ -22,6 +22,8 @@ use super::{ClientError, Collection, CollectionMeta, Consistency, Event, GridCli
 
 /// Interval at which a watch checks each partition for missed events.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of moments in a check interval at which checks are sent.
+const CHECK_SLOTS: u32 = 20;
 /// Delay before a partition is asked again after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of requests in flight.
@@ -400,7 +402,7 @@ impl Resumed<'_> {
                 self.wake = track.next_request();
                 break;
             }
-            let request = track.request(now, self.check_interval);
+            let request = track.request(now, until_next_check(self.check_interval, SystemTime::now()));
             let (pages, partitions) = (self.pages.clone(), self.meta.partitions);
             let sent = self.requests.spawn(async move { request.send(&pages, partition, partitions).await });
             self.awaited.insert(partition, sent.id());
@@ -507,5 +509,32 @@ impl Resumed<'_> {
         }
         track.list();
         Ok(())
+    }
+}
+
+/// Shortens an interval so that it ends at a moment that all clients with similar clocks share. A node then wakes once
+/// for many idle watches, and again once for the keep-alives that follow their checks.
+fn until_next_check(interval: Duration, now: SystemTime) -> Duration {
+    let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let late = since_epoch.as_micros().checked_rem((interval / CHECK_SLOTS).as_micros()).unwrap_or(0);
+    interval.saturating_sub(Duration::from_micros(late as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_share_a_few_moments_and_are_never_late() {
+        let due = |ms| {
+            let now = Duration::from_millis(ms);
+            let wait = until_next_check(CHECK_INTERVAL, SystemTime::UNIX_EPOCH + now);
+            assert!((CHECK_INTERVAL.mul_f32(0.9)..=CHECK_INTERVAL).contains(&wait));
+            now + wait
+        };
+        assert_eq!((0..5000).map(due).collect::<std::collections::HashSet<_>>().len(), 20);
+        let before_1970 = SystemTime::UNIX_EPOCH - Duration::from_secs(1);
+        assert_eq!(until_next_check(CHECK_INTERVAL, before_1970), CHECK_INTERVAL);
+        assert_eq!(until_next_check(Duration::ZERO, SystemTime::now()), Duration::ZERO);
     }
 }

@@ -29,6 +29,9 @@ const INDEX_NOTICE: Duration = Duration::from_millis(500);
 /// Time after which a list lets another list start. Its caller is slow or gone, which zenoh does not report.
 const SLOW_LIST: Duration = Duration::from_secs(1);
 
+/// Maximum number of changes that a `quiet` request reads on a core thread.
+const SHORT_CHECK: u64 = 16;
+
 impl<R: Runtime> RequestHandler<R> {
     /// Waits for a barrier, then serves the reads. A read whose deadline passes first is rejected.
     pub(super) async fn after_barrier(self: Arc<Self>, mut reads: Vec<AdmittedRead<R>>) -> Finished {
@@ -72,6 +75,12 @@ impl<R: Runtime> RequestHandler<R> {
     pub(super) fn serve(self: Arc<Self>, reads: Vec<AdmittedRead<R>>, horizon: Option<Horizon>) -> Vec<Task> {
         let mut tasks: Vec<Task> = Vec::new();
         let mut points = Vec::with_capacity(reads.len());
+        let (checks, reads): (Vec<_>, Vec<_>) =
+            reads.into_iter().partition(|read| matches!(read.kind, ReadKind::Quiet(..)));
+        if !checks.is_empty() {
+            let (this, horizon) = (self.clone(), horizon.clone());
+            tasks.push(Box::pin(R::seldom_blocking(move || this.serve_checks(checks, horizon))));
+        }
         for read in reads {
             let AdmittedRead { plane, kind: ReadKind::Point(point), query, arrived, ticket, .. } = read
             else {
@@ -101,6 +110,23 @@ impl<R: Runtime> RequestHandler<R> {
             }));
         }
         tasks
+    }
+
+    /// Answers the `quiet` requests that cost no more than a point read, and streams the others. Each idle watch sends one
+    /// every few seconds.
+    fn serve_checks(self: Arc<Self>, reads: Vec<AdmittedRead<R>>, horizon: Option<Horizon>) -> Finished {
+        let mut finished = Finished::default();
+        let Ok(view) = self.view(horizon.clone()) else { return finished };
+        for read in reads {
+            let ReadKind::Quiet(selection, from) = &read.kind else { continue };
+            let Some(revisions) = self.unexamined(&view, selection, *from) else { continue };
+            if revisions.end - revisions.start <= SHORT_CHECK {
+                let _ = contain(|| self.confirm_quiet(&view, selection, revisions, read.query));
+            } else {
+                finished.next.push(Box::pin(self.clone().stream(read, horizon.clone())));
+            }
+        }
+        finished
     }
 
     /// Serves a read that has many replies.
@@ -164,7 +190,9 @@ impl<R: Runtime> RequestHandler<R> {
             }),
             ReadKind::Past(read) => self.answer_past(view, *read, query, (arrived, streamed_until)),
             ReadKind::Quiet(selection, from) => {
-                self.answer_with(plane, query, |replies| self.confirm_quiet(&view, &selection, from, replies))
+                if let Some(revisions) = self.unexamined(&view, &selection, from) {
+                    self.confirm_quiet(&view, &selection, revisions, query);
+                }
             }
             ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
             ReadKind::Replay(replay) => self.answer_with(plane, query, |replies| {

@@ -1,8 +1,11 @@
 //! Replays: the retained changes starting at a revision, each once and in order. They are streamed with
 //! bounded memory, either one per reply or packed.
 
+use std::ops::Range;
+
 use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, ReplayRequest, pack, quiet};
 use odgm_storage::data::Direction;
+use odgm_transport::session::Query;
 use odgm_transport::session::{ReplyStream, Sample};
 use openraft_rt::Instant as _;
 
@@ -86,30 +89,34 @@ impl<R: Runtime> RequestHandler<R> {
         })
     }
 
-    /// Replies only if the history shows that no selected key has changed from a revision on. The caller otherwise
-    /// requests a replay, which also reports any problem.
-    pub(super) fn confirm_quiet(
+    /// Returns the revisions that a `quiet` request must read, or `None` if only a replay can answer it.
+    pub(super) fn unexamined(
         &self,
         view: &ObjectView,
         selection: &Selection,
         from: u64,
-        replies: &ReplyStream,
-    ) -> Result<(), Refusal> {
-        let history = view.history().map_err(refusal::of)?;
-        let oldest = history.oldest.max(history.last.saturating_sub(QUIET_READS));
-        if !history.enabled || !(oldest..=history.last + 1).contains(&from) {
-            return Ok(());
-        }
+    ) -> Option<Range<u64>> {
+        let history =
+            view.history().ok().filter(|it| it.enabled && (it.oldest..=it.last + 1).contains(&from))?;
         let from = self.recent.first_candidate(selection, from).min(history.last + 1);
-        for change in view.changes_reading(from, history.last, Direction::Forward, |_| false) {
-            if selection.contains(&change.map_err(refusal::of)?.key) {
-                return Ok(());
-            }
+        Some(from..history.last + 1).filter(|it| it.end - it.start <= QUIET_READS)
+    }
+
+    /// Replies only if no selected key has changed at these revisions. The caller otherwise requests a replay, which
+    /// also reports any problem.
+    pub(super) fn confirm_quiet(
+        &self,
+        view: &ObjectView,
+        selection: &Selection,
+        revisions: Range<u64>,
+        query: Query,
+    ) {
+        let last = revisions.end - 1;
+        let mut changes = view.changes_reading(revisions.start, last, Direction::Forward, |_| false);
+        if changes.all(|change| change.is_ok_and(|change| !selection.contains(&change.key))) {
+            self.metrics.reads_ok(Plane::Event).increment(1);
+            query.respond(Err(quiet::answer(self.encoder.shard().partition, last)));
         }
-        self.metrics.reads_ok(Plane::Event).increment(1);
-        // The caller may be gone.
-        let _ = replies.send(Err(quiet::answer(self.encoder.shard().partition, history.last)));
-        Ok(())
     }
 
     /// Collects the selected changes into packs. No pack exceeds the limit; beyond the limit, each change is
