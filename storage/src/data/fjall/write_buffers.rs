@@ -27,6 +27,8 @@ const IDLE: Duration = Duration::from_secs(30);
 const REPLAY_BYTES: u64 = 32 << 20;
 /// The same for all buffers together, which a node replays before it is ready.
 const NODE_REPLAY_BYTES: u64 = 128 << 20;
+/// The [`fullness`] at which a buffer no longer waits for the flush of another.
+const OVERDUE: f64 = 1.5;
 
 /// Number of unmerged runs of tables at which a buffer waits for the merges, and so eventually stalls its writer.
 const BACKLOG_RUNS: usize = 24;
@@ -185,18 +187,25 @@ impl WriteBuffers {
             seen.maintain(generation, space, now, &mut stores);
             after.insert(id, seen);
             pending += bytes;
-            let replay = if now - seen.last_write >= IDLE { IDLE_REPLAY_BYTES } else { REPLAY_BYTES };
+            let is_idle = now - seen.last_write >= IDLE;
             if is_flushing {
                 flushing += Keyspace::ALL.len() as u64;
                 leaving += bytes;
             } else if bytes > 0 && db.trees().unmerged_runs() >= BACKLOG_RUNS {
                 generation.maintain_soon();
-            } else if written >= replay || bytes >= budget / 4 {
+            } else if (is_idle && written >= IDLE_REPLAY_BYTES) || fullness(bytes, written, budget) >= OVERDUE
+            {
                 generation.flush_soon();
                 leaving += bytes;
             } else if bytes > 0 {
                 candidates.push((bytes, written, generation));
             }
+        }
+        let fullnesses = candidates.iter().map(|&(bytes, written, _)| fullness(bytes, written, budget));
+        if let Some(next) = next_flush(fullnesses, leaving > 0) {
+            let (bytes, _, generation) = candidates.swap_remove(next);
+            generation.flush_soon();
+            leaving += bytes;
         }
         self.pending.store(pending, Ordering::Relaxed);
         self.space.set_stores(Stores { unflushed: pending, ..stores });
@@ -223,6 +232,18 @@ impl WriteBuffers {
     }
 }
 
+/// Returns the size of a buffer as a share of that at which its flush is due.
+fn fullness(bytes: u64, written: u64, budget: u64) -> f64 {
+    f64::max(written as f64 / REPLAY_BYTES as f64, bytes as f64 / (budget / 4).max(1) as f64)
+}
+
+/// Chooses the fullest buffer that is due, unless another is being flushed. The partitions of a collection fill at the
+/// same rate, and flushing them together would delay every write of the node.
+fn next_flush(fullnesses: impl Iterator<Item = f64>, is_flushing: bool) -> Option<usize> {
+    let due = fullnesses.enumerate().filter(|(_, fullness)| *fullness >= 1.0 && !is_flushing);
+    due.max_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(index, _)| index)
+}
+
 /// Returns how many of the first journals fit into [`NODE_REPLAY_BYTES`].
 fn within_replay(journals: impl Iterator<Item = u64>) -> usize {
     journals.scan(NODE_REPLAY_BYTES, |left, bytes| left.checked_sub(bytes).map(|rest| *left = rest)).count()
@@ -231,6 +252,14 @@ fn within_replay(journals: impl Iterator<Item = u64>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffers_that_are_due_together_are_flushed_in_turn() {
+        let next = |fullnesses: [f64; 3], is_flushing| next_flush(fullnesses.into_iter(), is_flushing);
+        assert_eq!(next([1.0, 1.2, 1.1], false), Some(1));
+        assert_eq!(next([1.0, 1.2, 1.1], true), None);
+        assert_eq!(next([0.9, 0.5, 0.0], false), None);
+    }
 
     #[test]
     fn the_replay_of_a_node_does_not_grow_with_its_replicas() {
