@@ -61,13 +61,17 @@ pub(super) async fn write<R: Runtime>(
             let (given, waiters): (Vec<_>, Vec<_>) =
                 taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
             let marks_topics = given.iter().any(|command: &Command| {
-                matches!(command.operation, Operation::Upkeep(Upkeep::MarkLatched(_) | Upkeep::AdoptTopics(_)))
+                matches!(
+                    command.operation,
+                    Operation::Upkeep(Upkeep::MarkLatched(_) | Upkeep::AdoptTopics(_))
+                )
             });
             let written = now.and_then(|now| {
                 let Written { outcomes, changes, entries } =
                     table.write(given, now, window_ms, durability)?;
                 let mut messages = message::push(&mut table, entries, now);
-                if marks_topics || changes.iter().any(|it| it.kind == ChangeKind::Delete && is_topic(&it.key)) {
+                if marks_topics || changes.iter().any(|it| it.kind == ChangeKind::Delete && is_topic(&it.key))
+                {
                     messages.extend(message::topics(&table));
                 }
                 (writing.sink)(changes);

@@ -370,10 +370,11 @@ impl Publishers {
             let Some(publisher) = sample.publisher.and_then(|id| publishers.get_mut(&id)) else { continue };
             let first =
                 *replied.entry(sample.publisher).or_insert_with(|| sample.number.filter(|_| *depth > 1));
-            let is_missing = sample.number.filter(|number| publisher.presumed != Some(*number)).is_some_and(|number| {
-                let is_next = publisher.newest.is_some_and(|newest| newest < number);
-                publisher.missing.contains(&number) || (is_next && !publisher.missing.is_empty())
-            });
+            let is_missing =
+                sample.number.filter(|number| publisher.presumed != Some(*number)).is_some_and(|number| {
+                    let is_next = publisher.newest.is_some_and(|newest| newest < number);
+                    publisher.missing.contains(&number) || (is_next && !publisher.missing.is_empty())
+                });
             let is_replaced = *depth == 1 && (!publisher.has_work() || sample.number < publisher.arrived);
             if is_replaced {
                 continue;

@@ -164,14 +164,20 @@ impl<R: Runtime> Recovery<R> {
 
     /// A cache resolves `now()` by its own clock, so the offset of that clock does not matter. `time` is NTP64.
     /// Returns `None` after a timeout.
-    async fn has_published_since(&self, name: &KeyExpr<'static>, publisher: PublisherId, time: u64) -> Option<bool> {
+    async fn has_published_since(
+        &self,
+        name: &KeyExpr<'static>,
+        publisher: PublisherId,
+        time: u64,
+    ) -> Option<bool> {
         let (now_ms, changed_ms) = (unix_ms(R::wall_clock()), unix_ms(time));
         // If the clock of this node was set back, as at a boot, the age of the change is unknown.
         if changed_ms > now_ms + MAX_AHEAD_MS {
             return Some(true);
         }
         let (age_ms, deadline) = (now_ms.saturating_sub(changed_ms), R::uptime() + REPLY_TIMEOUT);
-        let has_any = !self.query(name, publisher, 1, format!(";_time=[now(-{age_ms}ms)..]")).await.is_empty();
+        let has_any =
+            !self.query(name, publisher, 1, format!(";_time=[now(-{age_ms}ms)..]")).await.is_empty();
         (has_any || R::uptime() < deadline).then_some(has_any)
     }
 

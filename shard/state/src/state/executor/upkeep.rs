@@ -54,7 +54,8 @@ impl Executor<'_, '_> {
             }
             Upkeep::MarkLatched(keys) => {
                 let (mark, time) = (TopicMark::Latched, self.nothing_done(None).time);
-                keys.into_iter().for_each(|key| topic_marks::set(self.overlay, &MarkedTopic { key, mark, time }));
+                keys.into_iter()
+                    .for_each(|key| topic_marks::set(self.overlay, &MarkedTopic { key, mark, time }));
             }
             Upkeep::MarkDeletes => {
                 self.overlay.set_index_row(topic_marks::MARKS_DELETES, Some(Default::default()))

@@ -138,8 +138,7 @@ fn a_token_is_reported_even_if_its_first_sample_makes_a_request_unnecessary() {
 
 #[test]
 fn a_check_decides_on_the_sample_of_a_first_heartbeat() {
-    for (series, has_token, is_new) in
-        (0..8).map(|it| ((it & 1 > 0).then_some(TICK), it & 2 > 0, it & 4 > 0))
+    for (series, has_token, is_new) in (0..8).map(|it| ((it & 1 > 0).then_some(TICK), it & 2 > 0, it & 4 > 0))
     {
         let (capture, stored) = capture(series);
         let key = Subject { capture: &capture, name: NAME, stored: &stored };
