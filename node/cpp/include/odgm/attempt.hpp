@@ -4,6 +4,7 @@
 #include <tuple>
 
 #include "channel.hpp"
+#include "pack.hpp"
 #include "rid.hpp"
 
 namespace odgm::detail {
@@ -25,11 +26,16 @@ public:
     End end;
     std::optional<Refusal> refusal;
 
-    explicit Replies(const Request& request) : rid_(request.rid()), is_page_(request.is_page()) {}
+    explicit Replies(const Request& request)
+        : rid_(request.rid()), is_page_(request.is_page()), is_packed_(request.parameters.count("pack") != 0) {}
 
     /// A refusal decides nothing yet, because a sample may follow.
     void take(Message reply) {
         if (succeeded) return;
+        if (!reply.is_error && is_packed_) {
+            for (auto& sample : unpack(reply)) samples.push_back(std::move(sample));
+            return;
+        }
         if (!reply.is_error) {
             samples.push_back(std::move(reply));
             succeeded = !is_page_;
@@ -57,7 +63,7 @@ private:
     }
 
     std::string rid_;
-    bool is_page_;
+    bool is_page_, is_packed_;
 };
 
 /// A query in flight. If it is destroyed, the query ends by itself.

@@ -63,24 +63,33 @@ public:
         return number;
     }
 
-    std::string_view sequence() {
+    std::uint64_t length() {
         std::uint64_t size = 0;
         for (unsigned shift = 0; shift < 64; shift += 7) {
             const auto part = byte();
             size |= (part & 0x7fU) << shift;
             if (part < 0x80) break;
         }
-        return take(size);
+        return size;
     }
 
-private:
+    std::string_view sequence() { return take(length()); }
+
+    /// Returns a sequence with its length prefix.
+    std::string_view prefixed_sequence() {
+        const auto before = data_;
+        sequence();
+        return before.substr(0, before.size() - data_.size());
+    }
+
     std::string_view take(std::uint64_t size) {
-        if (size > data_.size()) bad_reply("the attachment is truncated");
+        if (size > data_.size()) bad_reply("the reply is truncated");
         const auto taken = data_.substr(0, static_cast<std::size_t>(size));
         data_.remove_prefix(taken.size());
         return taken;
     }
 
+private:
     std::string_view data_;
 };
 

@@ -1,6 +1,8 @@
 // Follows the changes of all partitions with one subscription, and with lists and replays that run concurrently.
 #pragma once
 
+#include <set>
+
 #include "client.hpp"
 #include "track.hpp"
 
@@ -12,6 +14,7 @@ public:
     Follower(Client client, std::string pattern)
         : client_(std::move(client)), pattern_(std::move(pattern)), layout_(client_.fetch_layout()) {
         client_.check_permission("subscribe", events_key());
+        if (layout_.formats >= pack_formats) packs_ = event_packs(pattern_);
         // Subscribe first, so that the changes that a list or replay misses arrive as events.
         subscribe();
     }
@@ -73,7 +76,8 @@ private:
 
     void subscribe() {
         const auto moves = client_.channel().moves();
-        subscription_ = client_.session().subscribe(events_key(), live_);
+        const auto key = packs_.empty() ? events_key() : client_.prefix("@ev") + "*/" + packs_;
+        subscription_ = client_.session().subscribe(key, live_);
         moves_ = moves;
     }
 
@@ -152,18 +156,32 @@ private:
         auto& track = tracks_.at(partition);
         Request request{track.request(now())};
         if (track.phase() == Phase::listing) layout_.declare_in(request.parameters);
+        if (track.phase() != Phase::unplaced && layout_.formats >= pack_formats) {
+            request.parameters["pack"] = track.phase() == Phase::listing ? "all" : "1";
+        }
         const auto timeout = track.phase() == Phase::unplaced ? client_.attempt_timeout() : client_.timeout();
         const auto key = client_.key(plane(track), partition, pattern_);
         requests_.try_emplace(partition, client_.channel(), key, request, timeout, signal_);
     }
 
     void receive(Message sample) {
-        Event event;
+        std::vector<Event> events;
         try {
-            event = decode_event(std::move(sample), client_.prefix("@ev"));
+            const auto prefix = client_.prefix("@ev");
+            if (sample.key.find("/@pack/") == std::string::npos) {
+                events.push_back(decode_event(std::move(sample), prefix));
+            } else {
+                for (auto& row : unpack(sample, event_packs(pattern_)))
+                    events.push_back(decode_event(std::move(row), prefix));
+                has_received_pack_ = true;
+            }
         } catch (const Error&) {
             return;  // Another client has published on a key that overlaps those of the events.
         }
+        for (auto& event : events) receive(std::move(event));
+    }
+
+    void receive(Event event) {
         const auto track = tracks_.find(event.partition);
         if (lost_ || track == tracks_.end() || track->second.receive(std::move(event), now())) return;
         requests_.erase(track->first);
@@ -177,11 +195,15 @@ private:
     void finish(std::uint32_t partition, Replies& replies) {
         auto& track = tracks_.at(partition);
         if (replies.succeeded && replies.end.partitions == layout_.partitions) {
+            const bool has_replied = !replied_.insert(partition).second;
             const auto prefix = client_.prefix(plane(track));
             std::vector<Event> events;
             events.reserve(replies.samples.size());
             for (auto& sample : replies.samples) events.push_back(decode_event(std::move(sample), prefix));
-            return track.replied(std::move(events), replies.end);
+            const bool has_missed = !events.empty() && track.phase() == Phase::following && has_replied;
+            track.replied(std::move(events), replies.end);
+            if (has_missed) avoid_packs();
+            return;
         }
         if (replies.is_refused("COMPACTED")) return recover(track, *replies.refusal);
         track.failed(now());
@@ -189,6 +211,13 @@ private:
         failed_key_ = client_.key(plane(track), partition, pattern_);
         failure_ = replies.succeeded || replies.is_refused("WRONG_PARTITION") ? repartitioning() : replies.refusal;
         lookup_.emplace(client_.channel(), client_.meta_key(), Request(), client_.attempt_timeout(), signal_);
+    }
+
+    /// Subscribes to single events if no pack has ever arrived. The access rules of a router may allow only those.
+    void avoid_packs() {
+        if (packs_.empty() || has_received_pack_) return;
+        packs_.clear();
+        subscribe();
     }
 
     /// Follows a new layout, or throws the cause of a failed request unless that is temporary.
@@ -218,6 +247,11 @@ private:
     std::shared_ptr<Signal> signal_ = std::make_shared<Signal>();
     std::shared_ptr<Mailbox> live_ = std::make_shared<Mailbox>(signal_, max_event_bytes);
     std::shared_ptr<void> subscription_;
+    /// The last chunks of the subscribed key, if the events arrive in packs.
+    std::string packs_;
+    bool has_received_pack_ = false;
+    /// The partitions that have answered a request. The first replay of a resumed watch shows no lost event.
+    std::set<std::uint32_t> replied_;
     std::uint64_t moves_ = 0;
     std::deque<Step> ready_;
     std::map<std::uint32_t, Track> tracks_;

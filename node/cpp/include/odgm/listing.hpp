@@ -95,6 +95,7 @@ private:
         const auto owners = layout.owners(pattern_);
         Request first{parameters_};
         layout.declare_in(first.parameters);
+        if (layout.formats >= pack_formats) first.parameters["pack"] = "all";
         if (owners.size() > 1 && layout.formats >= page_bytes_formats) {
             first.parameters["bytes"] = std::to_string(held_bytes / owners.size());
         } else {

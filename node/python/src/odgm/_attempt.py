@@ -10,7 +10,7 @@ from . import _decode, _encode
 from ._channel import Channel
 from ._errors import Error, NotLeader, OutcomeUnknown, from_refusal
 from ._failover import is_served
-from ._values import Event
+from ._values import Event, Item
 
 Outcome: TypeAlias = _decode.Reply | Error | None
 """A sample, a refusal, or no decisive reply."""
@@ -27,6 +27,8 @@ class Request:
     encoding: str | None = None
     attachment: bytes | None = None
     is_urgent: bool = False
+    wants_items: bool = False
+    """Whether packs are decoded as items instead of changes."""
 
     @property
     def rid(self) -> str | None:
@@ -50,6 +52,7 @@ class Attempt:
         self.samples: list[zenoh.Sample] = []
         self.changes: list[Event] = []
         """The contents of the samples, if they are packs."""
+        self.items: list[Item] = []
         self.end: dict[str, Any] = {}
         self.refusal: Error | None = None
         self._channel, self._root_chunks = channel, root_chunks
@@ -93,19 +96,20 @@ class Attempt:
         """Returns whether the reply decides the outcome. A refusal does not, because a sample may follow."""
         parameters = self.request.parameters
         if (sample := reply.ok) is not None:
-            if parameters.get("pack"):
-                self.changes += _decode.pack(sample, self._root_chunks)
-            else:
+            if not parameters.get("pack"):
                 self.samples.append(sample)
+            elif self.request.wants_items:
+                self.items += _decode.packed_items(sample, self._root_chunks)
+            else:
+                self.changes += _decode.pack(sample, self._root_chunks)
             self.succeeded = not parameters.get("end")
         elif (
             reply.err is not None
             and (body := _decode.error_body(reply.err)) is not None
         ):
             if body["code"] == "END":
-                is_complete = parameters.get("count") or body["count"] == len(
-                    self.samples
-                ) + len(self.changes)
+                received = len(self.samples) + len(self.changes) + len(self.items)
+                is_complete = parameters.get("count") or body["count"] == received
                 self.end, self.succeeded = (
                     body,
                     bool(parameters.get("end") and is_complete),

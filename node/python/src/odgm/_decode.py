@@ -3,6 +3,7 @@
 import json
 import struct
 import uuid
+from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from typing import Any, TypeAlias
 
@@ -19,6 +20,10 @@ INCARNATION = slice(_ATTACHMENT.size - 16, _ATTACHMENT.size)
 """The place of the incarnation in the attachment of a reply."""
 WITH_COMMIT = "/@commit"
 """The chunk after the key of an event whose attachment ends with the last revision of its commit."""
+PACK_FORMATS = 8
+"""The cluster format from which any list, and the events of a whole partition, can travel in packs."""
+EVENT_PACKS = {"**": "@pack/keys", "*": "@pack/objects"}
+"""The chunks after the partition at which the events of a pattern are published in packs."""
 
 Reply: TypeAlias = tuple[int | None, str, bytes, bytes]
 """The NTP64 time, encoding, payload and attachment of a sample, which may have been part of a batch."""
@@ -84,12 +89,14 @@ def event(sample: zenoh.Sample, prefix_chunks: int, source: Source) -> Event:
     return _event(item(sample, prefix_chunks), sample, source)
 
 
-def live(sample: zenoh.Sample, prefix_chunks: int) -> tuple[Event, int | None]:
-    """Returns a published event, and the last revision of its commit if it tells that."""
-    *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
+def live(sample: zenoh.Sample, root_chunks: int) -> tuple[list[Event], int | None]:
+    """Returns the events of a published sample, and the last revision of their commit if it tells that."""
+    *_, partition, key = str(sample.key_expr).split("/", root_chunks + 3)
+    if key in EVENT_PACKS.values():
+        return _packed_events(sample, int(partition), "live"), None
     parts = reply(sample)
     end = int.from_bytes(parts[3][-8:], "little") if key.endswith(WITH_COMMIT) else None
-    return _event(item_in(parts, key.removesuffix(WITH_COMMIT), int(partition)), sample, "live"), end
+    return [_event(item_in(parts, key.removesuffix(WITH_COMMIT), int(partition)), sample, "live")], end
 
 
 def _event(found: Item, sample: zenoh.Sample, source: Source) -> Event:
@@ -101,6 +108,15 @@ class _Draft:
     """A mutable `Item`. The constructor of a frozen class makes a call for each field, which is far slower."""
 
     __slots__ = Item.__slots__
+
+
+class _EventDraft(Item):
+    """A mutable `Event`. Only classes with the same base can take each other's place."""
+
+    __slots__ = Event.__slots__
+    __init__ = object.__init__
+    __setattr__ = object.__setattr__
+    __delattr__ = object.__delattr__
 
 
 def item_in(reply: Reply, key: str, partition: int) -> Item:
@@ -119,38 +135,46 @@ def item_in(reply: Reply, key: str, partition: int) -> Item:
 
 
 def pack(sample: zenoh.Sample, root_chunks: int) -> list[Event]:
-    """Decodes one reply to a replay or a list with `pack=1`."""
+    """Decodes one packed reply to a replay or a list."""
     chunks = str(sample.key_expr).split("/")[root_chunks:]
-    source: Source = "replayed" if chunks[0] == "@ev" else "listed"
-    partition, incarnation = int(chunks[1 if source == "listed" else 2]), written(sample).incarnation
-    data, events = sample.payload.to_bytes(), []
+    if chunks[0] == "@ev":
+        return _packed_events(sample, int(chunks[2]), "replayed")
+    return _packed_events(sample, int(chunks[1]), "listed")
+
+
+def packed_items(sample: zenoh.Sample, root_chunks: int) -> list[Item]:
+    """Decodes one packed reply to a list."""
+    items = []
+    for draft, _ in _rows(sample, int(str(sample.key_expr).split("/")[root_chunks + 1]), _Draft):
+        draft.__class__ = Item
+        items.append(draft)
+    return items
+
+
+def _packed_events(sample: zenoh.Sample, partition: int, source: Source) -> list[Event]:
+    events = []
+    for draft, deleted in _rows(sample, partition, _EventDraft):
+        draft.deleted, draft.source, draft.previous, draft.is_previous_known = deleted, source, None, False
+        draft.__class__ = Event
+        events.append(draft)
+    return events
+
+
+def _rows(sample: zenoh.Sample, partition: int, kind: Callable[[], Any]) -> Iterator[tuple[Any, bool]]:
+    """Yields the fields of an `Item` for each change of a pack, and whether it is a delete."""
+    data, incarnation = sample.payload.to_bytes(), written(sample).incarnation
     count, at = length(data, 1)
     for _ in range(count):
+        draft = kind()
         key, at = sequence(data, at)
-        revision, created, version, expires, time, deleted = _CHANGE.unpack_from(
-            data, at
-        )
+        draft.revision, draft.created_revision, draft.version, expires, time, deleted = _CHANGE.unpack_from(data, at)
         encoding, at = sequence(data, at + _CHANGE.size)
-        value, at = sequence(data, at)
-        attachment, at = sequence(data, at)
-        events.append(
-            Event(
-                key=key.decode(),
-                value=value,
-                encoding=encoding.decode() or "zenoh/bytes",
-                attachment=attachment,
-                revision=revision,
-                created_revision=created,
-                version=version,
-                expires=_expiry(expires),
-                incarnation=incarnation,
-                partition=partition,
-                time=time_of(time),
-                deleted=deleted,
-                source=source,
-            )
-        )
-    return events
+        draft.value, at = sequence(data, at)
+        draft.attachment, at = sequence(data, at)
+        draft.key, draft.encoding = key.decode(), encoding.decode() or "zenoh/bytes"
+        draft.expires, draft.time = _expiry(expires) if expires else None, time_of(time)
+        draft.incarnation, draft.partition = incarnation, partition
+        yield draft, deleted
 
 
 def _expiry(unix_ms: int) -> datetime | None:

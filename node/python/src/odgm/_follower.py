@@ -89,7 +89,26 @@ class Follower:
         self._explained = -math.inf
         self._missing = 0
         self._arrived: deque[zenoh.Sample] = deque()
-        self._subscription = Subscription(client.channel, self._events_key, f"{client.root}/@live/shard/{collection}/*")
+        self._is_closed = False
+        self._awaits_pack = False
+        """Whether the subscription is to packs, of which none has arrived."""
+        self._subscription = self._subscription_to(self._events_key)
+
+    def _subscription_to(self, key: str) -> Subscription:
+        return Subscription(self._client.channel, key, f"{self._client.root}/@live/shard/{self._collection}/*")
+
+    async def _subscribe(self, key: str) -> None:
+        """Replaces the subscription."""
+        former, self._subscription = self._subscription, self._subscription_to(key)
+        if former.closed or self._is_closed:
+            self._subscription.close()
+        former.close()
+        self._monitor()
+        await off_loop("subscribe", self._subscription.declare)
+
+    def _monitor(self) -> None:
+        key = self._client.key
+        self._subscription.monitor([key("@ev", self._collection, number, self._pattern) for number in self.places])
 
     @contextlib.asynccontextmanager
     async def opening(self) -> AsyncIterator[None]:
@@ -104,7 +123,12 @@ class Follower:
             if self._previous is not None:
                 await self._previous.check_supported(self.partitions)
             # Subscribe first, so that the changes that a list or replay misses arrive as events.
-            await off_loop("subscribe", self._subscription.declare)
+            packs = None if self._whole_commits else _decode.EVENT_PACKS.get(self._pattern)
+            if packs is not None and client.formats >= _decode.PACK_FORMATS:
+                self._awaits_pack = True
+                await self._subscribe(f"{client.root}/@ev/{collection}/*/{packs}")
+            else:
+                await off_loop("subscribe", self._subscription.declare)
             yield
         except BaseException:
             self.close()
@@ -121,9 +145,7 @@ class Follower:
         }
         self._synced, self._requests = dict.fromkeys(partitions), {}
         self._survey = None
-        self._subscription.monitor(
-            [self._client.key("@ev", self._collection, partition, self._pattern) for partition in partitions]
-        )
+        self._monitor()
         capacity = MAX_EVENT_BYTES // len(partitions)
         self._tracks = {
             number: Track(number, self._ready, capacity, place, Commits() if self._whole_commits else None)
@@ -164,6 +186,7 @@ class Follower:
         self._subscription.wake()
 
     def close(self) -> None:
+        self._is_closed = True
         self._subscription.close()
 
     async def step(self, deadline: float | None = None) -> Event | None:
@@ -226,20 +249,15 @@ class Follower:
             wake = -math.inf
         if not self._arrived:
             self._arrived += await self._subscription.take(wake - time.monotonic())
+        taken = 0
         while self._arrived:
-            if len(self._arrived) % _BURST == 0:
+            if taken >= _BURST:
+                taken = 0
                 await yield_to_loop()
-            event, end = _decode.live(self._arrived.popleft(), self._client.root_chunks + 2)
-            if self._lost is None and (track := self._tracks.get(event.partition)):
-                if track.went_back(event):
-                    self._recover(
-                        track,
-                        Compacted(
-                            f"partition {track.partition} went back to an earlier revision"
-                        ),
-                    )
-                else:
-                    track.receive(event, time.monotonic(), end)
+            events, end = _decode.live(self._arrived.popleft(), self._client.root_chunks)
+            taken, self._awaits_pack = taken + len(events), False
+            for event in events:
+                self._receive(event, end)
         for partition in list(self._requests):
             if (
                 self._lost is None
@@ -249,6 +267,14 @@ class Follower:
                 del self._requests[partition]
                 self._plan_survey(request[0])
                 await self._finish(self._tracks[partition], request[1])
+
+    def _receive(self, event: Event, commit_end: int | None) -> None:
+        if self._lost is not None or not (track := self._tracks.get(event.partition)):
+            return
+        if track.went_back(event):
+            self._recover(track, Compacted(f"partition {track.partition} went back to an earlier revision"))
+        else:
+            track.receive(event, time.monotonic(), commit_end)
 
     def _check_idle_tracks(self) -> float:
         """Sends or advances the survey, and returns when to poll again."""
@@ -307,6 +333,8 @@ class Follower:
         plane = "" if track.phase is Phase.LISTING else "@ev"
         if not plane:
             parameters["partition_by"] = self._client.separators[self._collection]
+            if self._client.formats >= _decode.PACK_FORMATS:
+                parameters.setdefault("pack", "all")
         key = self._client.key(plane, self._collection, track.partition, self._pattern)
         return self._client.start(
             key, Request(parameters | {"end": True}), self._client.timeout
@@ -320,7 +348,13 @@ class Follower:
                 _decode.event(sample, self._client.root_chunks + 1, "listed")
                 for sample in samples
             ]
+            has_missed = bool(attempt.changes) and self._synced.get(track.partition) is not None
+            has_missed &= track.phase is Phase.FOLLOWING
             track.replied(attempt.changes or listed, attempt.end)
+            # The access rules of a router may allow only single events.
+            if has_missed and self._awaits_pack and self._subscription.is_empty:
+                self._awaits_pack, self._is_check_wanted = False, True
+                await self._subscribe(self._events_key)
         elif attempt.succeeded:
             await self._recreated(attempt.end["partitions"])
         elif isinstance(attempt.refusal, Compacted):

@@ -2,7 +2,7 @@
 
 import heapq
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, TypeAlias, TypedDict
@@ -134,7 +134,8 @@ class Listing:
     async def _merged(self, size: int, keys_only: bool) -> AsyncIterator[Item]:
         last: _Rank = ()
         while True:
-            parameters = {"keys": keys_only, **self._page_limits(size)}
+            pack = "all" if self._client.formats >= _decode.PACK_FORMATS else None
+            parameters = {"keys": keys_only, "pack": pack, **self._page_limits(size)}
             runs = [self._ranked(number, parameters) for number in self._partitions]
             try:
                 async for rank, item in runs[0] if len(runs) == 1 else _merge(runs):
@@ -166,11 +167,8 @@ class Listing:
                 else:
                     yield (_Descending(key_order(item)),) if is_reversed else key_order(item), item
 
-    def _items(self, page: Attempt) -> Iterator[Item]:
-        return (
-            _decode.item(sample, self._client.root_chunks + 1)
-            for sample in page.samples
-        )
+    def _items(self, page: Attempt) -> Iterable[Item]:
+        return page.items or (_decode.item(sample, self._client.root_chunks + 1) for sample in page.samples)
 
     async def totals(self, pointers: Mapping[str, str | None]) -> Totals:
         await self.start()
@@ -254,9 +252,7 @@ class Listing:
                 raise WrongPartition(f"collection {self._collection} was repartitioned")
             return client.key(plane, self._collection, partition, self._pattern)
 
-        request = Request(
-            {**parameters, "end": True, "timeout": _encode.millis(client.timeout)}
-        )
+        request = Request({**parameters, "end": True, "timeout": _encode.millis(client.timeout)}, wants_items=not plane)
         # A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
         page = await client.ask(
             locate, request, self._collection, attempt_timeout=client.timeout

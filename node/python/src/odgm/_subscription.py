@@ -78,6 +78,10 @@ class Subscription:
             self._bytes += size
         self._woken.set()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._samples
+
     def was_interrupted(self) -> bool:
         """Returns whether the channel has moved, or a publisher was lost or found, since the last call."""
         if self._has_moved:
