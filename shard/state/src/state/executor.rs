@@ -11,6 +11,7 @@ mod notes;
 mod removal;
 mod rewrite;
 mod token;
+mod topics;
 mod transaction;
 mod upkeep;
 
@@ -23,7 +24,6 @@ use super::expiry::{Horizon, STEPS_ROW, decode_steps};
 use super::index::StoredSettings;
 use super::layout::Head;
 use super::overlay::Overlay;
-use super::topic_marks::{self, is_topic};
 use crate::Result;
 use crate::planted::{Bug, planted};
 use crate::state::{
@@ -169,12 +169,7 @@ impl Executor<'_, '_> {
     fn step(&mut self, step: Step) -> Tried<Done> {
         match step {
             Step::Put { key, value, ttl_ms } => self.put(key, value, ttl_ms).map(Ok),
-            Step::Delete { key } => {
-                let topic = is_topic(&key).then(|| key.clone());
-                let done = self.delete_or_release(key)?;
-                topic.map_or(Ok(()), |topic| topic_marks::note_delete(self.overlay, topic, done.time))?;
-                Ok(Ok(done))
-            }
+            Step::Delete { key } => self.delete_and_mark(key).map(Ok),
             Step::Increment { key, by } => self.increment(key, by),
             Step::Touch { key, ttl_ms } => self.touch(key, ttl_ms),
             Step::Merge { key, patch, ttl_ms, max_bytes } => self.merge(key, &patch, ttl_ms, max_bytes),

@@ -29,14 +29,6 @@ pub fn is_topic(key: &ObjectKey) -> bool {
         || key.entry.as_ref().is_some_and(|entry| entry.as_str().contains(IN_TYPE_NAME))
 }
 
-/// Marks a topic in the command that deletes it. Its publisher does not learn of the delete, and still has the message.
-pub(super) fn note_delete(overlay: &mut Overlay<'_>, key: ObjectKey, time: u64) -> Result<()> {
-    if overlay.index_row(&MARKS_DELETES)?.is_some() {
-        merge(overlay, &MarkedTopic { key, mark: TopicMark::Deleted, time })?;
-    }
-    Ok(())
-}
-
 fn prefix_of(mark: TopicMark) -> impl Iterator<Item = u8> {
     KINDS.into_iter().filter(move |(it, _)| *it == mark).flat_map(|(_, prefix)| prefix.iter().copied())
 }
