@@ -22,7 +22,7 @@ fn workload(seed: u64) -> Workload {
 #[test]
 fn every_invariant_holds_for_all_seeds() {
     let first = env("ODGM_SIM_SEED").unwrap_or(1);
-    let count = env("ODGM_SIM_SEEDS").unwrap_or(64);
+    let count = env("ODGM_SIM_SEEDS").unwrap_or(128);
     let bug = std::env::var("ODGM_SIM_BUG").ok().map(|name| Bug::parse(&name).expect("a planted bug"));
     let kinds = std::env::var("ODGM_SIM_KINDS").unwrap_or_default();
     let (next, totals) = (AtomicU64::new(first), Mutex::new(Totals::default()));
