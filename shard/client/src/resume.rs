@@ -402,7 +402,8 @@ impl Resumed<'_> {
                 self.wake = track.next_request();
                 break;
             }
-            let request = track.request(now, until_next_check(self.check_interval, SystemTime::now()));
+            let wall_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let request = track.request(now, until_next_check(self.check_interval, wall_clock));
             let (pages, partitions) = (self.pages.clone(), self.meta.partitions);
             let sent = self.requests.spawn(async move { request.send(&pages, partition, partitions).await });
             self.awaited.insert(partition, sent.id());
@@ -514,9 +515,8 @@ impl Resumed<'_> {
 
 /// Shortens an interval so that it ends at a moment that all clients with similar clocks share. A node then wakes once
 /// for many idle watches, and again once for the keep-alives that follow their checks.
-fn until_next_check(interval: Duration, now: SystemTime) -> Duration {
-    let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let late = since_epoch.as_micros().checked_rem((interval / CHECK_SLOTS).as_micros()).unwrap_or(0);
+fn until_next_check(interval: Duration, wall_clock: Duration) -> Duration {
+    let late = wall_clock.as_micros().checked_rem((interval / CHECK_SLOTS).as_micros()).unwrap_or(0);
     interval.saturating_sub(Duration::from_micros(late as u64))
 }
 
@@ -528,13 +528,11 @@ mod tests {
     fn checks_share_a_few_moments_and_are_never_late() {
         let due = |ms| {
             let now = Duration::from_millis(ms);
-            let wait = until_next_check(CHECK_INTERVAL, SystemTime::UNIX_EPOCH + now);
+            let wait = until_next_check(CHECK_INTERVAL, now);
             assert!((CHECK_INTERVAL.mul_f32(0.9)..=CHECK_INTERVAL).contains(&wait));
             now + wait
         };
         assert_eq!((0..5000).map(due).collect::<std::collections::HashSet<_>>().len(), 20);
-        let before_1970 = SystemTime::UNIX_EPOCH - Duration::from_secs(1);
-        assert_eq!(until_next_check(CHECK_INTERVAL, before_1970), CHECK_INTERVAL);
-        assert_eq!(until_next_check(Duration::ZERO, SystemTime::now()), Duration::ZERO);
+        assert_eq!(until_next_check(Duration::ZERO, CHECK_INTERVAL), Duration::ZERO);
     }
 }
