@@ -176,3 +176,13 @@ def test_dropped_watches_and_caches_end_their_threads(things: odgm.Collection) -
     kept.clear()
     gc.collect()
     until(lambda: threads() == 0)
+
+
+def test_the_last_events_of_a_burst_arrive_live(grid, name):
+    things = grid.create_collection(name, partitions=1)
+    with things.watch() as watch:
+        until(lambda: things.put("first", 1) and next(watch).source == "live")
+        for burst in range(10):
+            things.transaction(then=[odgm.Put(f"{burst}-{number}", 1) for number in range(8)])
+            things.put("last", burst)
+            assert {next(watch).source for _ in range(9)} == {"live"}

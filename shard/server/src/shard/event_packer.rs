@@ -1,5 +1,7 @@
 //! Gathers the events of a shard into [packs](event_packs), for the scopes that have subscribers.
 
+use std::time::Duration;
+
 use odgm_shard_protocol::protocol::event_packs::{self, Scope};
 use odgm_shard_protocol::protocol::{ReplyEncoder, pack};
 use odgm_transport::session::{Congestion, Priority, Publisher, Sample};
@@ -9,6 +11,19 @@ use crate::state::Change;
 
 /// The size of a pack, unless it has only one change. A congested link drops a pack as a whole.
 const PACK_BYTES: usize = 32 << 10;
+
+/// The pause between packs for each further change that a commit has, and the longest pause.
+const PAUSE_PER_CHANGE: Duration = Duration::from_millis(2);
+const MAX_PAUSE: Duration = Duration::from_millis(10);
+
+/// Returns how long to gather changes after a pack, given the size of the recent commits.
+///
+/// A message to each subscriber costs more than its changes do. Commits are large when writes queue up, and their
+/// events can then wait about as long as the writes did. The events of a lone writer never wait.
+pub(super) fn pause(changes: usize, commits: usize) -> Duration {
+    let further = changes.checked_div(commits).unwrap_or(0).saturating_sub(1);
+    PAUSE_PER_CHANGE.saturating_mul(u32::try_from(further).unwrap_or(u32::MAX)).min(MAX_PAUSE)
+}
 
 pub(super) struct EventPacker {
     declared: Option<Box<dyn Publisher>>,
@@ -45,12 +60,21 @@ impl EventPacker {
         for pack in &mut self.packs {
             pack.is_wanted =
                 has_subscribers && self.declared.as_ref().is_none_or(|it| it.may_be_wanted(&pack.key));
+            if !pack.is_wanted {
+                pack.changes.clear();
+                pack.bytes = 0;
+            }
         }
     }
 
     /// Returns whether the last check has found subscribers.
     pub(super) fn is_wanted(&self) -> bool {
         self.packs.iter().any(|pack| pack.is_wanted)
+    }
+
+    /// Returns whether changes wait for [`EventPacker::flush`].
+    pub(super) fn holds_changes(&self) -> bool {
+        self.packs.iter().any(|pack| pack.bytes > 0)
     }
 
     /// Publishes the earlier changes if this one does not fit.
@@ -77,5 +101,17 @@ impl Pack {
             // A watch replays what it has missed.
             let _ = session.publish(pack, Priority::Events, Congestion::Drop);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_commits_cause_a_pause() {
+        let millis = |changes, commits| pause(changes, commits).as_millis();
+        assert_eq!([millis(0, 0), millis(1, 1), millis(64, 64)], [0; 3]);
+        assert_eq!([millis(2, 1), millis(8, 2), millis(usize::MAX, 1)], [2, 6, 10]);
     }
 }

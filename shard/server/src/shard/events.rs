@@ -9,6 +9,7 @@
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::transfer::KEY_ONLY;
@@ -17,12 +18,12 @@ use odgm_storage::data::Direction;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{self, Congestion, Priority};
 use odgm_transport::{KeyExpr, Session};
-use openraft_rt::Select2;
+use openraft_rt::{Instant as _, Select2};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::deadline::EarliestDeadline;
-use super::event_packer::EventPacker;
+use super::event_packer::{self, EventPacker};
 use super::files::FileUse;
 use super::metrics::ShardMetrics;
 use super::recent_objects::RecentObjects;
@@ -236,17 +237,34 @@ impl EventManager {
             packer: None,
         };
         let mut batches = Vec::new();
+        let mut pause = Duration::ZERO;
+        let mut packs_due = R::Instant::now();
         loop {
+            let holds_changes = publisher.holds_changes();
             let arrived = R::select2(receiver.recv_many(&mut batches, BATCHES), self.wake.notified());
-            match stop.run_until_cancelled(arrived).await {
-                None | Some(Select2::First(0)) => break,
-                Some(_) => {}
+            let arrived = async {
+                if holds_changes { R::timeout_at(packs_due, arrived).await.ok() } else { Some(arrived.await) }
+            };
+            if matches!(stop.run_until_cancelled(arrived).await, None | Some(Some(Select2::First(0)))) {
+                break;
             }
             let commits = std::mem::take(&mut batches);
+            if !commits.is_empty() {
+                pause = event_packer::pause(commits.iter().map(|it| it.changes.len()).sum(), commits.len());
+            }
+            let now = R::Instant::now();
+            let are_packs_due = now >= packs_due;
+            if are_packs_due {
+                packs_due = now + pause;
+            }
             let bytes: usize = commits.iter().flat_map(|commit| &commit.changes).map(weight).sum();
             let effort = publisher.effort(&commits, bytes);
             let work = move || {
                 publisher.publish_all(commits);
+                if are_packs_due {
+                    publisher.flush_packs();
+                }
+                publisher.note_published();
                 publisher
             };
             publisher = match effort {
@@ -348,6 +366,7 @@ impl Publisher {
         let epoch = self.events.epoch.load(Ordering::SeqCst);
         let mut behind = self.events.behind.swap(false, Ordering::SeqCst);
         if epoch != self.epoch {
+            self.flush_packs();
             // Skip the changes that another serving replica recorded as published, and publish the rest.
             match self.parts.state.view().history() {
                 Ok(history) => {
@@ -375,8 +394,21 @@ impl Publisher {
                 Err(error) => tracing::error!(%error, "failed to read the history"),
             }
         }
+    }
+
+    fn holds_changes(&self) -> bool {
+        self.packer.as_ref().is_some_and(EventPacker::holds_changes)
+    }
+
+    fn flush_packs(&mut self) {
         self.packer.iter_mut().for_each(|it| it.flush(&*self.parts.session, &self.parts.encoder));
-        self.events.published.store(self.next.saturating_sub(1), Ordering::SeqCst);
+    }
+
+    /// The next serving replica starts after the noted revision, so that must exclude what waits in a pack.
+    fn note_published(&self) {
+        if !self.holds_changes() {
+            self.events.published.store(self.next.saturating_sub(1), Ordering::SeqCst);
+        }
     }
 
     /// Publishes the changes before revision `end` from the history.
