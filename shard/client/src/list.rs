@@ -212,6 +212,12 @@ impl Lister<'_> {
     /// Fails if an argument of a builder method was invalid, if the cluster refuses the request, or with
     /// [`ClientError::Unknown`] if no complete page arrives in time.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        // Most pages have one or two keys that have already arrived, and starting a request's future costs more.
+        if let Some(Progress::Ordered(false, ordered)) = &mut self.progress
+            && let Some(page) = ordered.take(&self.pages)
+        {
+            return Ok(Some(page));
+        }
         loop {
             match self.advance().await {
                 Err(error) if error.is_misdirected() && self.has_other_layout().await? => {

@@ -19,6 +19,8 @@ const HELD_BYTES: usize = 16 << 20;
 const MIN_PAGE_BYTES: usize = 4 << 10;
 /// Maximum number of pages in flight. Each may be one large value.
 const CONCURRENT_PAGES: usize = 4;
+/// A caller that reads beyond the first pages usually goes on, so later requests ask for this many pages.
+const PAGES_PER_LATER_REQUEST: usize = 4;
 
 type Rank = (Option<Indexed>, ObjectKey);
 
@@ -35,7 +37,7 @@ pub(super) struct Ordered {
     /// The pages that have arrived for some of those.
     fetched: VecDeque<Run>,
     /// The remaining pages, by their next keys.
-    runs: BTreeMap<(Rank, Partition), Run>,
+    runs: BTreeMap<(Rank, Partition), Box<Run>>,
     /// The partition whose page was dropped, and is needed now.
     due: Option<Partition>,
     pub(super) held_bytes: usize,
@@ -119,11 +121,11 @@ impl Ordered {
             let empty = (run.keys.is_empty() && pages.selected.find.is_none()).then(|| run.page.clone());
             match run.rank().filter(|_| is_dropped) {
                 Some(rank) => {
-                    drop(self.runs.insert(rank, Run { keys: VecDeque::new(), next: cursor, ..run }))
+                    drop(self.runs.insert(rank, Box::new(Run { keys: VecDeque::new(), next: cursor, ..run })))
                 }
                 None => {
                     self.held_bytes += bytes;
-                    self.keep(run);
+                    self.keep(Box::new(run));
                 }
             }
             if empty.is_some() {
@@ -152,7 +154,7 @@ impl Ordered {
             bound.is_none_or(|((other, key), _)| ((value, &listed.key) <= (other, key)) != is_reversed)
         };
         // Usually only a few keys precede the next one of another partition.
-        let count = 1 + run.keys.iter().skip(1).take_while(precedes).count();
+        let count = 1 + run.keys.iter().take(pages.selected.page).skip(1).take_while(precedes).count();
         self.returned = run.keys.get(count - 1).map(|(value, listed)| (value.clone(), listed.key.clone()));
         let objects: Vec<_> = run.keys.drain(..count).map(|(_, listed)| listed).collect();
         self.held_bytes -= objects.iter().map(weight).sum::<usize>();
@@ -171,7 +173,11 @@ impl Ordered {
         let (page, is_indexed) = (pages.selected.page, pages.selected.find.is_some());
         let knows_bytes = pages.client.formats.load(Ordering::Relaxed) >= PAGE_BYTES_FORMATS;
         let share = (page / self.partitions).saturating_mul(2).max(MIN_KEYS).min(MAX_INDEXED_KEYS as usize);
-        let limit = if knows_bytes && !is_indexed { page } else { page.min(share) };
+        let limit = match (knows_bytes && !is_indexed, cursor) {
+            (true, Some(_)) => page.saturating_mul(PAGES_PER_LATER_REQUEST),
+            (true, None) => page,
+            (false, _) => page.min(share),
+        };
         let bytes = (budget / self.partitions).max(MIN_PAGE_BYTES).to_string();
         let parameters =
             [is_indexed.then_some(("indexed", "1")), knows_bytes.then_some(("bytes", bytes.as_str()))];
@@ -203,9 +209,9 @@ impl Ordered {
         }
     }
 
-    fn keep(&mut self, mut run: Run) {
+    fn keep(&mut self, mut run: Box<Run>) {
         if let Some(ahead) = run.ahead.take_if(|_| run.keys.is_empty()) {
-            run = *ahead;
+            run = ahead;
         }
         match run.rank() {
             Some(rank) => drop(self.runs.insert(rank, run)),

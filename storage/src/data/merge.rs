@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::io::Write;
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -85,10 +86,38 @@ pub(super) fn overlay<'a>(
     direction: Direction,
 ) -> Rows<'a> {
     let changes: Box<dyn Iterator<Item = _> + Send + 'a> = match direction {
-        Direction::Forward => Box::new(changes),
-        Direction::Backward => Box::new(changes.rev()),
+        Direction::Forward => Box::new(prefetched(changes)),
+        Direction::Backward => Box::new(prefetched(changes.rev())),
     };
     Box::new(Merged { rows: rows.peekable(), changes: changes.peekable(), direction })
+}
+
+/// Changes are scattered over the heap, so a long scan would wait for the memory of each in turn. Touching several
+/// at once overlaps those waits.
+fn prefetched<'a>(
+    mut changes: impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
+) -> impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> {
+    const CHANGES: usize = 32;
+    const CACHE_LINE_BYTES: usize = 64;
+    const LINES_PER_VALUE: usize = 8;
+    let mut ahead: VecDeque<(&Bytes, &Option<Bytes>)> = VecDeque::new();
+    let mut returned = 0;
+    std::iter::from_fn(move || {
+        if returned < CHANGES {
+            returned += 1;
+            return changes.next();
+        }
+        if ahead.is_empty() {
+            ahead.extend(changes.by_ref().take(CHANGES));
+            let mut touched = 0;
+            for (key, value) in &ahead {
+                let lines = value.as_deref().unwrap_or_default().iter().step_by(CACHE_LINE_BYTES);
+                touched ^= lines.take(LINES_PER_VALUE).chain(key.first()).fold(0, |all, byte| all ^ byte);
+            }
+            std::hint::black_box(touched);
+        }
+        ahead.pop_front()
+    })
 }
 
 /// Exports a view by scanning it.

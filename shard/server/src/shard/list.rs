@@ -20,6 +20,9 @@ use crate::runtime::Runtime;
 use crate::state::series::SampleReader;
 use crate::state::{Accumulator, Evaluator, ObjectView, Record, Terms};
 
+/// The size of the packed rows between checks of the deadline, which cost a tenth as much as a small row.
+const BYTES_PER_CHECK: u64 = 8 << 10;
+
 /// Keys with their records and, for an index query, the matching index values.
 type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, ObjectKey, Record)>> + Send + 'a>;
 
@@ -180,19 +183,24 @@ impl<R: Runtime> RequestHandler<R> {
         let halfway = may_end_early.then(|| start + (deadline.max(start) - start) / 2);
         let (mut page, mut last) = (Summary::default(), None);
         let mut bytes = 0;
+        let is_cheap = list.in_packs && !list.evaluates() && list.find.is_none();
+        let (mut now, mut next_check) = (start, 0);
         for row in rows {
             let ((position, terms), row) = row.map_err(refusal::of)?;
             let (is_undecodable, terms) = (terms.is_err(), terms.unwrap_or_default());
-            let now = R::Instant::now();
             // After a full page, the search for another match decides whether the END record has a cursor.
             let is_full =
                 list.limit.is_some_and(|limit| page.count >= limit) && (terms.is_some() || !list.end);
             bytes += row.as_ref().map_or(0, |row| (row.size() + KEY_BYTES) as u64);
+            let checks = !is_cheap || bytes >= next_check;
+            if checks {
+                (now, next_check) = (R::Instant::now(), bytes + BYTES_PER_CHECK);
+            }
             let is_too_large = page.count > 0 && list.selection.page_bytes().is_some_and(|most| bytes > most);
             if is_full || is_too_large || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
                 return Ok(Some(Summary { next: last, ..page }));
             }
-            if self.stop.is_cancelled() {
+            if checks && self.stop.is_cancelled() {
                 return Err(Refusal::new(Code::Unavailable, "shard is closing"));
             }
             if now > deadline {

@@ -70,7 +70,8 @@ impl<'a> RowSender<'a> {
     /// Sends the rows that wait in a pack. Returns `false` if the caller is gone.
     pub(super) fn flush(&mut self) -> bool {
         self.bytes = 0;
-        let changes = std::mem::take(&mut self.pack);
+        let next = Vec::with_capacity(self.pack.len());
+        let changes = std::mem::replace(&mut self.pack, next);
         changes.is_empty() || self.replies.send(Ok(self.encoder.pack_on(self.plane, changes))).is_ok()
     }
 }

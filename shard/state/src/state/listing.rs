@@ -225,6 +225,10 @@ impl<'a> Listing<'a> {
                 let row = layout::decode_head_row(&row.bytes)?;
                 self.has_expired = self.visibility.object_has_expired(self.view, &object, &row)?;
                 self.deletion = self.visibility.deletion(self.view, &object)?;
+                let is_alone = row.head.entries == 0 && self.deletion.is_none() && before.is_none();
+                if let Some(record) = row.value.as_ref().filter(|_| is_alone) {
+                    return self.inspect_only_value(object, row.head, record);
+                }
                 self.own =
                     row.value.map(|record| (ObjectKey { object: object.clone(), entry: None }, record));
                 self.enter(object, row.head)?;
@@ -232,6 +236,23 @@ impl<'a> Listing<'a> {
             }
             Row::Key(key) => self.inspect_value(key, row),
         }
+    }
+
+    /// Like [`Listing::inspect_value`], for the usual object that consists of one row.
+    fn inspect_only_value(
+        &mut self,
+        object: ObjectId,
+        head: Head,
+        record: &Bytes,
+    ) -> Result<Option<(ObjectKey, Record)>> {
+        self.object = Some((object.clone(), head));
+        let key = ObjectKey { object, entry: None };
+        let passed = self.after.as_ref().is_some_and(|after| key <= *after);
+        if self.has_expired || passed || !self.selection.contains(&key) {
+            return Ok(None);
+        }
+        let stored = layout::decode_stored(record)?;
+        Ok((!self.visibility.hides(None, &key, stored.summary())).then(|| (key, head.record(stored))))
     }
 
     fn inspect_value(&mut self, key: ObjectKey, row: &RowStart) -> Result<Option<(ObjectKey, Record)>> {

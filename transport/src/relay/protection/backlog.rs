@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes, BytesMut};
 use zenoh_codec::{RCodec, Zenoh080Condition, Zenoh080Header};
 use zenoh_protocol::common::{iext, imsg};
 use zenoh_protocol::core::{CongestionControl, Priority, Reliability, WireExpr};
@@ -45,7 +46,7 @@ pub(super) struct Backlog {
 
 #[derive(Default)]
 struct Queue {
-    chunks: VecDeque<Vec<u8>>,
+    chunks: VecDeque<BytesMut>,
     bytes: usize,
     /// Whether the rest of a fragmented message is dropped; `None` between messages.
     drops_fragments: Option<bool>,
@@ -112,7 +113,7 @@ impl Backlog {
         match queue.chunks.back_mut() {
             _ if bytes.is_empty() => {}
             Some(last) if last.len() + bytes.len() <= CHUNK_BYTES => last.extend_from_slice(bytes),
-            _ => queue.chunks.push_back(bytes.to_vec()),
+            _ => queue.chunks.push_back(chunk_of(bytes)),
         }
         if self.bytes == 0 {
             self.began = now;
@@ -126,7 +127,7 @@ impl Backlog {
     }
 
     /// Removes the batches to send next. Call it when the previous ones are sent.
-    pub(super) fn pop(&mut self, now: Duration) -> Option<Vec<u8>> {
+    pub(super) fn pop(&mut self, now: Duration) -> Option<Bytes> {
         let queue = self.queues.iter_mut().find(|queue| queue.bytes > 0)?;
         let chunk = queue.chunks.pop_front()?;
         queue.bytes -= chunk.len();
@@ -135,7 +136,7 @@ impl Backlog {
         self.level = if self.bytes == 0 { 0 } else { self.level.saturating_sub(chunk.len() / 2) };
         let earned = Duration::from_micros(chunk.len() as u64 * 8_000_000 / USUAL_BITS_PER_SECOND);
         self.waits_until = (self.waits_until.max(now) + earned).min(now + MAX_WAIT);
-        Some(chunk)
+        Some(chunk.freeze())
     }
 
     /// Discards the backlog, and fails each query that loses a reply, including one that may be partly sent.
@@ -147,6 +148,17 @@ impl Backlog {
         }
         Ok(farewell)
     }
+}
+
+/// rustls copies each record to 5 bytes after the start of an allocation. On AMD processors, that copy is several times
+/// slower if its source has nearly the same offset within a page, so a large chunk starts at another.
+fn chunk_of(bytes: &[u8]) -> BytesMut {
+    let offset = if bytes.len() > 8 << 10 { 256 } else { 0 };
+    let mut chunk = BytesMut::with_capacity(offset + bytes.len());
+    chunk.resize(offset, 0);
+    chunk.extend_from_slice(bytes);
+    chunk.advance(offset);
+    chunk
 }
 
 fn may_drop(reliability: Reliability, congestion: CongestionControl) -> bool {

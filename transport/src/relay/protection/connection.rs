@@ -205,7 +205,7 @@ impl Connection<'_> {
                 output.backlog.push_all(&released, false, now)?;
             }
             if output.sending.is_none() {
-                (output.sending, last_read) = (output.backlog.pop(now).map(Bytes::from), opened + now);
+                (output.sending, last_read) = (output.backlog.pop(now), opened + now);
             }
             if output.sending.is_none() && !is_open {
                 return timeout(LINGER, remote.shutdown()).await?;
