@@ -71,6 +71,7 @@ def shared_files(share: Path, program: Program, native: Path) -> None:
     for page in sorted((share / "man/man1").iterdir()):
         write(page.with_name(f"{page.name}.gz"), gzip.compress(page.read_bytes(), mtime=0))
         page.unlink()
+    output("mdbook", "build", REPOSITORY / "docs", "--dest-dir", share / "doc/odgm/manual")
     install(REPOSITORY / "LICENSE", share / "doc/odgm/copyright")
     write(share / "doc/odgm/THIRD-PARTY-LICENSES", third_party(REPOSITORY, f"{program.machine}-unknown-linux-gnu"))
 

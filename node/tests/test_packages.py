@@ -23,7 +23,7 @@ DIST = os.environ.get("ODGM_DIST")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 OWN = next(name for name, machine in MACHINES.items() if machine == platform.machine())
 ARCHITECTURES = [deb.stem.rpartition("_")[2] for deb in sorted(Path(DIST).glob("*.deb"))] if DIST else [OWN]
-pytestmark = [pytest.mark.needs("root", "cargo", "dpkg-deb", "readelf", "strip", "systemd-analyze")]
+pytestmark = [pytest.mark.needs("root", "cargo", "dpkg-deb", "mdbook", "readelf", "strip", "systemd-analyze")]
 if DIST:
     pytestmark.append(pytest.mark.without_program)
 
@@ -122,6 +122,7 @@ def test_the_archive_runs_a_node_and_has_the_licenses(dist: Path, system: System
     licenses = (system.root / "opt/share/doc/odgm/THIRD-PARTY-LICENSES").read_text()
     assert all(re.search(rf"^{crate} \d", licenses, re.MULTILINE) for crate in ("zenoh", "openraft", "fjall", "ring"))
     assert "For Zstandard software" in licenses
+    assert "As a service" in (system.root / "opt/share/doc/odgm/manual/start/install.html").read_text()
 
 
 def test_the_wheel_runs_a_node(dist: Path, system: System) -> None:
@@ -139,6 +140,7 @@ def test_the_service_reads_its_secrets_and_keeps_its_data(dist: Path, system: Sy
     assert run("systemd-analyze", "verify", f"--root={system.root}", "--man=no", "--recursive-errors=no", "odgm.service") == ""
     files = system.sh("dpkg --listfiles odgm")
     assert all(name in files for name in ("man1/odgm.1.gz", "man1/odgm-start.1.gz", "bash-completion/completions/odgm"))
+    assert "/usr/share/doc/odgm/manual/index.html" in files
 
     unit = dict(re.findall(r"^(\w+)=(.*)", (system.root / "lib/systemd/system/odgm.service").read_text(), re.MULTILINE))
     service = f"cd {unit['WorkingDirectory']}; exec {unit['ExecStart']}", f"{unit['User']}:{unit['Group']}"
