@@ -446,3 +446,24 @@ def test_transfers_survive_a_killed_client_a_killed_leader_and_cuts(tmp_path: Pa
             await_chunks(3)
             link.lead_to(follower)
         assert process.wait(DEADLINE) == 0 and target.read_bytes() == source.read_bytes()
+
+
+@pytest.mark.parametrize("uploader", ["python", "command"])
+@pytest.mark.parametrize("downloader", ["python", "command"])
+def test_a_file_stays_executable(node, things, tmp_path, uploader, downloader):
+    def transfer(client, verb, path):
+        if client == "python":
+            return getattr(things, f"{verb}_file")("tool", path).changed
+        return node.run("file", verb, f"{things.name}/tool", str(path))["changed"]
+
+    source, old, new = (tmp_path / name for name in ("source", "old", "new"))
+    source.write_text("#!/bin/sh\n")
+    assert transfer(uploader, "put", source) and transfer(downloader, "get", old)
+    assert not old.stat().st_mode & 0o111 and "executable" not in things.get("tool").json()
+
+    source.chmod(0o700)
+    old.chmod(0o640)
+    assert transfer(uploader, "put", source) and not transfer(downloader, "put", source)
+    assert transfer(downloader, "get", old) and transfer(downloader, "get", new)
+    assert old.stat().st_mode & 0o777 == 0o750 and os.access(new, os.X_OK)
+    assert not transfer(downloader, "get", old)

@@ -1,5 +1,6 @@
 //! Files of any size, stored as a manifest and chunks. `docs/reference/protocol.md` has the convention.
 
+mod description;
 mod download;
 mod local;
 mod pace;

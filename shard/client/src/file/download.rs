@@ -22,7 +22,7 @@ pub(super) async fn run(remote: Remote, path: PathBuf, mut reporter: Reporter) -
     let target = blocking(&path, Target::open).await?;
     loop {
         match assemble(&remote, &version, &target, &mut reporter).await {
-            Ok(done) if done.changed => return target.replace().await.map(|()| done),
+            Ok(done) if done.changed => return target.replace(&version).await.map(|()| done),
             done @ (Ok(_) | Err(ClientError::LocalFile(_) | ClientError::DamagedFile(_))) => {
                 target.discard().await;
                 return done;
@@ -49,6 +49,7 @@ async fn assemble(
 ) -> Result<Transferred> {
     let manifest = &version.manifest;
     if let Some(old) = &target.old
+        && (!version.executable || old.is_executable().await?)
         && old.equals(manifest.size, manifest.sha256, reporter).await?
     {
         return Ok(reporter.unchanged(manifest));

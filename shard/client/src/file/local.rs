@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -79,6 +79,11 @@ impl Local {
 
     pub(super) async fn size(&self) -> Result<u64> {
         Ok(self.run(File::metadata).await?.len())
+    }
+
+    /// Returns whether the owner may execute the file.
+    pub(super) async fn is_executable(&self) -> Result<bool> {
+        Ok(self.run(File::metadata).await?.mode() & 0o100 != 0)
     }
 
     /// Passes the bytes of a span to `digest`. There are fewer at the end of the file.

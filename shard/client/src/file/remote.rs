@@ -17,6 +17,7 @@ use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::session::Priority;
 
+use super::description::Description;
 use super::local::hash;
 use super::pace::Pace;
 use super::report::{FilePhase, Reporter};
@@ -41,6 +42,7 @@ pub(super) struct Remote {
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) manifest: Manifest,
+    pub(super) executable: bool,
     revision: u64,
 }
 
@@ -88,9 +90,9 @@ impl Remote {
                 format!("{self} is not a file, but an ordinary value"),
             ));
         }
-        let manifest = Manifest::parse(&found.value)
+        let Description { manifest, executable } = Description::parse(&found.value)
             .map_err(|problem| self.damaged(&format!("its manifest is invalid: {problem}")))?;
-        Ok(Version { manifest, revision: found.revision })
+        Ok(Version { manifest, executable, revision: found.revision })
     }
 
     /// Returns a verified chunk. The request also keeps the other chunks of its version from being removed.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rustix::fs::OFlags;
 
 use super::local::{Local, blocking, hash};
+use super::remote::Version;
 use crate::Result;
 
 /// Longer names are replaced by their hash, so that the suffix fits.
@@ -73,15 +74,19 @@ impl Target {
         .await
     }
 
-    /// Replaces the destination durably, and keeps its permissions.
-    pub(super) async fn replace(&self) -> Result<()> {
+    /// Replaces the destination durably, and keeps its permissions. Whoever may read an executable file may run it.
+    pub(super) async fn replace(&self, version: &Version) -> Result<()> {
         let partial = self.partial.clone();
+        let executable = version.executable;
         blocking(&self.path, move |path| {
             partial.file.sync_all()?;
             if let Ok(old) = path.metadata() {
                 // Only root may give a file away, and some file systems have neither owners nor modes.
                 let _ = std::os::unix::fs::fchown(&*partial.file, Some(old.uid()), Some(old.gid()));
                 let _ = partial.file.set_permissions(Permissions::from_mode(old.mode() & 0o777));
+            }
+            if executable && let Ok(mode) = partial.file.metadata().map(|new| new.mode() & 0o777) {
+                let _ = partial.file.set_permissions(Permissions::from_mode(mode | ((mode & 0o444) >> 2)));
             }
             if !has_its_name(&partial) {
                 return Err(io::Error::other("the partial file was removed during the download"));

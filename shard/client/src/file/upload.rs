@@ -12,6 +12,7 @@ use odgm_shard_protocol::model::file::{
 };
 use odgm_shard_protocol::protocol::Code;
 
+use super::description::Description;
 use super::local::{Hasher, Local, blocking, failure, hash, spans};
 use super::remote::{Remote, list_chunks, refused};
 use super::report::{FilePhase, Reporter, Transferred};
@@ -21,6 +22,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// The size of a manifest without chunks, at most, and of each hash in it.
 const MANIFEST_BYTES: u64 = 140;
 const HASH_BYTES: u64 = 67;
+const EXECUTABLE_BYTES: u64 = 18;
 /// Number of rounds without more chunks than ever, after which an object is changing too often.
 const ROUNDS: u32 = 10;
 const CONFLICT_PAUSE: Duration = Duration::from_millis(500);
@@ -31,8 +33,8 @@ pub(super) async fn run(remote: Remote, path: PathBuf, mut reporter: Reporter) -
     remote.check().await?;
     let mut limit = MAX_VALUE_BYTES;
     loop {
-        let manifest = describe(&source, limit, &mut reporter).await?;
-        match store(&remote, &source, &manifest, &mut reporter).await {
+        let description = describe(&source, limit, &mut reporter).await?;
+        match store(&remote, &source, &description, &mut reporter).await {
             // Only a refusal tells the limit of the collection and its node.
             Err(ClientError::Refused(refusal)) if refusal.code == Code::TooLarge => {
                 let lower = refusal.facts.get("limit").and_then(|it| it.as_u64()).filter(|it| *it < limit);
@@ -40,7 +42,7 @@ pub(super) async fn run(remote: Remote, path: PathBuf, mut reporter: Reporter) -
             }
             Err(error) if error.code() == Some(Code::Quota) => {
                 // What remains is removed after the grace period.
-                let _ = withdraw(&remote, &manifest).boxed().await;
+                let _ = withdraw(&remote, &description.manifest).boxed().await;
                 return Err(error);
             }
             done => return done,
@@ -49,11 +51,13 @@ pub(super) async fn run(remote: Remote, path: PathBuf, mut reporter: Reporter) -
 }
 
 /// Hashes a file, for values of up to `limit` bytes.
-async fn describe(source: &Local, limit: u64, reporter: &mut Reporter) -> Result<Manifest> {
+async fn describe(source: &Local, limit: u64, reporter: &mut Reporter) -> Result<Description> {
     let state = || source.run(|file| file.metadata().map(|it| (it.len(), it.modified().ok())));
     let before @ (size, _) = state().await?;
     let chunk_size = CHUNK_BYTES.min(limit);
-    let largest = limit.saturating_sub(MANIFEST_BYTES) / HASH_BYTES * chunk_size;
+    let executable = source.is_executable().await?;
+    let overhead = MANIFEST_BYTES + if executable { EXECUTABLE_BYTES } else { 0 };
+    let largest = limit.saturating_sub(overhead) / HASH_BYTES * chunk_size;
     if size > largest || largest == 0 {
         let message =
             format!("the file has {size} bytes; with limits.value_bytes of {limit}, the limit is {largest}");
@@ -72,15 +76,16 @@ async fn describe(source: &Local, limit: u64, reporter: &mut Reporter) -> Result
     if state().await? != before || source.read((size, 1), |rest| !rest.is_empty()).await? {
         return Err(failure(&source.path, CHANGED));
     }
-    Ok(Manifest { size, sha256: whole.finish(), chunk_size, chunks })
+    Ok(Description { manifest: Manifest { size, sha256: whole.finish(), chunk_size, chunks }, executable })
 }
 
 async fn store(
     remote: &Remote,
     source: &Local,
-    manifest: &Manifest,
+    description: &Description,
     reporter: &mut Reporter,
 ) -> Result<Transferred> {
+    let manifest = &description.manifest;
     let mut most_chunks = 0;
     let mut rounds = 0;
     let mut has_written = false;
@@ -103,7 +108,8 @@ async fn store(
         let missing = Vec::from_iter(
             (0..manifest.chunks.len()).filter(|index| lacking.remove(&manifest.chunks[*index])),
         );
-        let is_current = own.as_ref().is_some_and(|own| Manifest::parse(&own.value).as_ref() == Ok(manifest));
+        let is_current =
+            own.as_ref().is_some_and(|own| Description::parse(&own.value).as_ref() == Ok(description));
         if missing.len() > 1 {
             announce(remote, missing.iter().map(|index| manifest.span(*index).1).sum()).boxed().await?;
         }
@@ -115,7 +121,7 @@ async fn store(
                 .await?;
         } else if is_current && !has_written {
             return Ok(reporter.unchanged(manifest));
-        } else if commit(remote, manifest, own.or(first).as_ref()).await? {
+        } else if commit(remote, description, own.or(first).as_ref()).await? {
             return Ok(reporter.changed(manifest));
         } else {
             tokio::time::sleep(took + CONFLICT_PAUSE.mul_f64(rand::random())).await;
@@ -151,9 +157,9 @@ async fn send(remote: &Remote, source: &Local, manifest: &Manifest, index: usize
 }
 
 /// Returns false if the object has changed since `seen`.
-async fn commit(remote: &Remote, manifest: &Manifest, seen: Option<&Found>) -> Result<bool> {
+async fn commit(remote: &Remote, description: &Description, seen: Option<&Found>) -> Result<bool> {
     let Remote { collection, key, .. } = remote;
-    let put = &Edit::Put(Put { encoding: FILE_ENCODING.to_owned(), ..Put::value(manifest.encode()) });
+    let put = &Edit::Put(Put { encoding: FILE_ENCODING.to_owned(), ..Put::value(description.encode()) });
     let rid = &wire::generated_rid();
     let done = remote.repeat(|client| {
         Box::pin(async move {

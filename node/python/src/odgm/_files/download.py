@@ -12,7 +12,7 @@ async def get_file(remote: Remote, path: FilePath, progress: Progress | None) ->
     manifest, revision = await remote.version()
     reporter = Reporter(progress)
     with open_target(path) as target:
-        while not (target.old and await equals(target.old, manifest)):
+        while not await target.is_current(manifest):
             try:
                 target.prepare(manifest.size)
                 for chunk, offsets in reporter.each(manifest, await _reuse(manifest, target)):
@@ -28,7 +28,7 @@ async def get_file(remote: Remote, path: FilePath, progress: Progress | None) ->
                 target.discard()
                 raise
             else:
-                await target.replace()
+                await target.replace(manifest)
                 return reporter.result(manifest, changed=True)
         target.discard()
         return reporter.result(manifest, changed=False)

@@ -36,6 +36,10 @@ def size_of(file: BinaryIO) -> int:
     return os.fstat(file.fileno()).st_size
 
 
+def is_executable(file: BinaryIO) -> bool:
+    return bool(os.fstat(file.fileno()).st_mode & stat.S_IXUSR)
+
+
 async def read_chunk(file: BinaryIO, offset: int, size: int) -> tuple[str, bytes]:
     def read() -> tuple[str, bytes]:
         file.seek(offset)
@@ -63,6 +67,11 @@ class Target:
         self.old = old
         self.partial = partial
 
+    async def is_current(self, manifest: Manifest) -> bool:
+        if self.old is None or (manifest.executable and not is_executable(self.old)):
+            return False
+        return await equals(self.old, manifest)
+
     def prepare(self, size: int) -> None:
         """Cuts the partial file to at most `size`, and fails unless the rest fits on the disk."""
         self.partial.truncate(min(size_of(self.partial), size))
@@ -82,14 +91,18 @@ class Target:
 
         await offload(write)
 
-    async def replace(self) -> None:
-        """Replaces the destination durably, and keeps its permissions."""
+    async def replace(self, manifest: Manifest) -> None:
+        """Replaces the destination durably, and keeps its permissions. Whoever may read an executable may run it."""
         await offload(lambda: os.fsync(self.partial.fileno()))
         # Only root may give a file away, and some file systems have neither owners nor modes.
         with contextlib.suppress(OSError):
             old = self._path.stat()
             os.fchmod(self.partial.fileno(), old.st_mode & 0o777)
             os.fchown(self.partial.fileno(), old.st_uid, old.st_gid)
+        if manifest.executable:
+            with contextlib.suppress(OSError):
+                mode = os.fstat(self.partial.fileno()).st_mode & 0o777
+                os.fchmod(self.partial.fileno(), mode | (mode & 0o444) >> 2)
         if not _has_its_name(self.partial):
             raise OSError(errno.ENOENT, "the partial file was removed during the download", str(self._path))
         # Not in a thread, which a cancelled task would leave running without the lock.

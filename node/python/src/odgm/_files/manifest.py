@@ -15,6 +15,7 @@ class Manifest:
     sha256: str
     chunk_size: int
     chunks: list[str]
+    executable: bool = False
 
     @staticmethod
     def parse(payload: bytes) -> "Manifest | None":
@@ -29,11 +30,12 @@ class Manifest:
                 and len(chunks) == -(-size // chunk_size)
                 and all(isinstance(text, str) and _HASH.fullmatch(text) for text in (sha256, *chunks))
             ):
-                return Manifest(size, sha256, chunk_size, chunks)
+                return Manifest(size, sha256, chunk_size, chunks, fields.get("executable") is True)
         return None
 
     def encode(self) -> bytes:
-        return json.dumps(vars(self), separators=(",", ":")).encode()
+        members = {name: value for name, value in vars(self).items() if value is not False}
+        return json.dumps(members, separators=(",", ":")).encode()
 
     def offsets(self) -> dict[str, list[int]]:
         """Returns where each distinct chunk occurs."""

@@ -8,7 +8,7 @@ import time
 from typing import BinaryIO
 
 from .._errors import Conflict, Error, Exists, Quota, TooLarge
-from .local import FilePath, open_regular, read_chunk
+from .local import FilePath, is_executable, open_regular, read_chunk
 from .manifest import FILE_ENCODING, MAX_VALUE_BYTES, Manifest
 from .remote import Remote
 from .report import Progress, Reporter, Transferred
@@ -17,6 +17,7 @@ _CHUNK_BYTES = 256 << 10
 _MANIFEST_BYTES = 140
 """The size of a manifest without chunks, at most."""
 _HASH_BYTES = 67
+_EXECUTABLE_BYTES = 18
 _ROUNDS = 10
 """Number of rounds without more chunks than ever, after which an object is changing too often."""
 
@@ -49,7 +50,8 @@ async def _describe(source: BinaryIO, limit: int) -> Manifest:
     before = os.fstat(source.fileno())
     size = before.st_size
     chunk_size = min(_CHUNK_BYTES, limit)
-    largest = max(limit - _MANIFEST_BYTES, 0) // _HASH_BYTES * chunk_size
+    executable = is_executable(source)
+    largest = max(limit - _MANIFEST_BYTES - (_EXECUTABLE_BYTES if executable else 0), 0) // _HASH_BYTES * chunk_size
     if size > largest or largest == 0:
         raise TooLarge(f"the file has {size} bytes; with limits.value_bytes of {limit}, the limit is {largest}")
     whole = hashlib.sha256()
@@ -62,7 +64,7 @@ async def _describe(source: BinaryIO, limit: int) -> Manifest:
     # The files of /proc report a size of 0.
     if (after.st_size, after.st_mtime_ns) != (size, before.st_mtime_ns) or source.read(1):
         raise _changed(source)
-    return Manifest(size, whole.hexdigest(), chunk_size, chunks)
+    return Manifest(size, whole.hexdigest(), chunk_size, chunks, executable)
 
 
 async def _store(remote: Remote, source: BinaryIO, manifest: Manifest, reporter: Reporter) -> Transferred:
