@@ -170,7 +170,7 @@ def test_bad_input_raises_an_error_and_changes_nothing(
         (TypeError, lambda: things.put("a", {1, 2})),  # type: ignore[arg-type]
         (TypeError, lambda: things.put("a", 1, if_revison=1)),  # type: ignore[call-arg]
         (TypeError, lambda: things.put("a", 1, if_revision=None)),  # type: ignore[arg-type]
-        (TypeError, lambda: things.put("a", 1, ttl="10s")),  # type: ignore[arg-type]
+        (TypeError, lambda: things.put("a", 1, ttl="10")),
         (odgm.NoCollection, lambda: grid.collection("nosuch").put("a", 1)),
     ]
     for error, call in calls:

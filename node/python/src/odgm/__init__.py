@@ -6,8 +6,8 @@
         with grid.lock("default/dock"):
             robots.merge("r7", {"docked": True})
 
-Calls block, and are retried until their outcome is known or the grid's timeout has passed. Durations are seconds or
-`timedelta` values. `odgm.aio` has the same names for asyncio.
+Calls block, and are retried until their outcome is known or the grid's timeout has passed. Durations are seconds,
+`timedelta` values, or text such as `"10s"`. `odgm.aio` has the same names for asyncio.
 """
 
 from ._blocking.collection import Collection

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
 
-from . import _decode, _encode, _many, _names, _past, _single, _transaction
+from . import _decode, _encode, _history, _many, _names, _past, _single, _transaction
 from ._attempt import Request
 from ._batch_format import Body
 from ._cache import Cache, open_cache
@@ -338,12 +338,11 @@ class Collection:
         """Returns the largest number at a JSON pointer, or `None` if there is none."""
         return (await self.aggregate(pattern, max=pointer, **selection)).max
 
-    async def history(self, key: str, *, previous: bool = False) -> builtins.list[Event]:
+    async def history(
+        self, key: str, *, since: Moment | None = None, until: Moment | None = None, previous: bool = False
+    ) -> builtins.list[Event]:
         """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values."""
-        key = await self._client.resolve_pattern(self.name, key)
-        if not (isinstance(key, str) and "*" in key):
-            _encode.split_key(key)
-        return await Listing(self._client, self.name, key, {}, is_stored=True).history(previous=previous)
+        return await _history.read(self._client, self.name, key, since, until, previous=previous)
 
     def watch(
         self, pattern: str = "**", *, initial: bool = False, after: str | None = None, previous: bool = False

@@ -18,6 +18,12 @@ _MAX_NAME_BYTES = 255
 _MAX_PATTERN_BYTES = 1024
 _MAX_ENCODING_BYTES = 255
 _MAX_RID_BYTES = 64
+_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+_DURATION_PART = r"([0-9]{1,15}(?:\.[0-9]+)?)(ms|s|m|h|d) ?"
+
+
+class InvalidDuration(InvalidParameter, TypeError):
+    """Also a `TypeError`, which programs for versions before 0.5 expect for any text."""
 
 
 def collection_name(name: str) -> str:
@@ -76,11 +82,22 @@ def pattern(text: str) -> str:
     return canonical
 
 
+def seconds_in(text: str) -> float | None:
+    """Parses a duration such as `10s` or `1h30m`."""
+    if not re.fullmatch(f"(?:{_DURATION_PART})+", text):
+        return None
+    return sum(float(number) * _UNITS[unit] for number, unit in re.findall(_DURATION_PART, text))
+
+
 def seconds(duration: Duration, what: str) -> float:
+    if isinstance(duration, str):
+        if (parsed := seconds_in(duration)) is None:
+            raise InvalidDuration(f"{what} must be a duration with a unit, such as 10s or 1h30m, not {duration!r:.80}")
+        return parsed
     value = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not isinstance(value, int | float):
         raise TypeError(
-            f"{what} must be a number of seconds or a timedelta, not {type(value).__name__}"
+            f"{what} must be a number of seconds, a timedelta or a str, not {type(value).__name__}"
         )
     if not value >= 0:
         raise InvalidParameter(f"{what} must be 0 or more seconds, not {value}")

@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 import zenoh
 
-from . import _encode, _session
+from . import _contexts, _encode, _session
 from ._attempt import Request
 from ._background import off_loop
 from ._channel import Channel, start_using_zenoh
@@ -36,7 +36,8 @@ _ADMIN_ATTEMPT_TIMEOUT = 10.0
 def connect(
     endpoints: str | Iterable[str] | zenoh.Session | None = None,
     *,
-    root: str = "odgm",
+    context: str | None = None,
+    root: str | None = None,
     user: str | None = None,
     password: str | None = None,
     cacert: File | None = None,
@@ -49,7 +50,8 @@ def connect(
 ) -> Opening["Grid"]:
     """Connects to a cluster. Use `await` or `async with`. `odgm.connect` describes the arguments."""
     start_using_zenoh()
-    root = _encode.key_expression(root, "root")
+    defaults = _contexts.of_environment() if context is None else _contexts.named(context)
+    root = _encode.key_expression((defaults.root or "odgm") if root is None else root, "root")
     if "*" in root:
         raise InvalidKey(f"invalid root {root!r}: must not contain wildcards")
     timeout, attempt = (
@@ -64,16 +66,16 @@ def connect(
     if isinstance(endpoints, zenoh.Session):
         if any(
             setting is not None
-            for setting in (user, password, cacert, cert, key, zenoh_config)
+            for setting in (context, user, password, cacert, cert, key, zenoh_config)
         ):
             raise InvalidParameter(
                 "credentials and zenoh_config cannot be applied to an open session"
             )
         return Opening(_open(partial(Channel, endpoints, owned=False), wait, root, timeout, attempt))
     if endpoints is None:
-        endpoints = os.environ.get("ODGM_CONNECT") or "127.0.0.1:7447"
+        endpoints = defaults.connect or "127.0.0.1:7447"
     settings = {
-        **_session.login(user, password, cacert, cert, key),
+        **_session.login(user, password, cacert, cert, key, defaults),
         **(zenoh_config or {}),
     }
     listed = _session.endpoints(endpoints)
@@ -133,6 +135,7 @@ class Grid:
         replicas: int | None = None,
         indexes: Mapping[str, str] | Iterable[Mapping[str, str]] = (),
         capture: str | Mapping[str, Any] | Iterable[str | Mapping[str, Any]] = (),
+        series: Duration | None = None,
         exist_ok: bool = False,
         **description: Json,
     ) -> Collection:
@@ -142,13 +145,15 @@ class Grid:
             indexes = [
                 {"name": index, "path": pointer} for index, pointer in indexes.items()
             ]
-        captures = [capture] if isinstance(capture, str | Mapping) else capture
+        captures = [capture] if isinstance(capture, str | Mapping) else list(capture)
+        if series is not None and not captures:
+            raise InvalidParameter("series needs a capture")
         fields = {
             "partitions": partitions,
             "replication": replication,
             "replicas": replicas,
             "indexes": list(indexes) or None,
-            "capture": [_capture(capture) for capture in captures] or None,
+            "capture": [_capture(capture, series) for capture in captures] or None,
             **description,
         }
         body = {field: value for field, value in fields.items() if value is not None}
@@ -189,14 +194,15 @@ class Grid:
         )
         return json.loads(reply.samples[0].payload.to_bytes())
 
-    async def synced(self, collection: str, objects: str = "", *, wait: float | None = None) -> bool:
+    async def synced(self, collection: str, objects: str = "", *, wait: Duration | None = None) -> bool:
         """Returns whether this robot and its site have exchanged all changes from before the call.
 
-        `objects` is a prefix of ids. With `wait`, waits up to that many seconds, at most an hour. Otherwise returns at
-        once while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
+        `objects` is a prefix of ids. With `wait`, waits that long, at most an hour. Otherwise returns at once
+        while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
         """
         client = self._client
         key = f"{client.root}/@sync/{'/'.join(map(_encode.name, [collection, objects] if objects else [collection]))}"
+        wait = _encode.seconds(wait, "wait") if isinstance(wait, str | timedelta) else wait
         request = Request({"wait": f"{max(round(wait * 1000), 1)}ms" if wait else None})
         timeout = client.timeout + (wait or _SYNC_WAIT)
         reply = await client.ask(key, request, timeout=timeout, attempt_timeout=timeout, takes_turn=False)
@@ -213,8 +219,10 @@ class Grid:
         await self._client.channel.close(raised)
 
 
-def _capture(capture: str | Mapping[str, Any]) -> dict[str, Any]:
-    fields = {"keys": capture} if isinstance(capture, str) else dict(capture)
+def _capture(capture: str | Mapping[str, Any], series: Duration | None) -> dict[str, Any]:
+    fields: dict[str, Any] = {"keys": capture} if isinstance(capture, str) else dict(capture)
+    if series is not None:
+        fields.setdefault("series", series)
     for name in "ttl", "every", "series":
         if isinstance(duration := fields.get(name), int | float | timedelta):
             fields[name] = _encode.millis(_encode.positive(duration, name))

@@ -19,8 +19,8 @@ from ._previous import PreviousValues
 from ._values import Event, Item, Moment, key_order
 
 Scalar: TypeAlias = str | int | float | bool | None
-Where: TypeAlias = Iterable[tuple[str, str, Scalar]]
-"""Conditions such as `[("/battery", "<", 20), ("/status", "==", "idle")]`, all of which must hold."""
+Where: TypeAlias = str | Iterable[tuple[str, str, Scalar]]
+"""Conditions that must all hold: `"/battery < 20 and /status = idle"`, or a list such as `[("/battery", "<", 20)]`."""
 _Rank: TypeAlias = tuple[Any, ...]
 _Ranked: TypeAlias = tuple[_Rank, Item]
 
@@ -51,7 +51,7 @@ class Selection(TypedDict, total=False):
     reverse: bool
     """Lists in descending order. Not with `index`."""
     where: Where
-    """Conditions on JSON fields: a JSON pointer, one of `== != < <= > >=`, and a value."""
+    """Conditions on JSON fields, as text or a list. Each has a JSON pointer, one of `== != < <= > >=`, and a value."""
     index: str
     """Selects the objects that this index finds by `eq`, or by `ge` and `lt`. Without bounds, all that it has."""
     eq: Scalar
@@ -289,9 +289,10 @@ def _parameters(selection: Selection) -> dict[str, object]:
     }
     if "index" in selection:
         parameters = {"index": selection["index"], **(parameters or {"ge": "null"})}
-    if conditions := [
-        _condition(condition) for condition in selection.get("where", ())
-    ]:
+    where = selection.get("where", ())
+    if isinstance(where, str):
+        parameters |= {"where": where} if where else {}
+    elif conditions := [_condition(condition) for condition in where]:
         parameters["where"] = _encode.to_json(conditions)
     parameters |= {bound: given.get(bound) for bound in ("start", "stop")}
     if selection.get("reverse"):
@@ -308,7 +309,7 @@ def _condition(condition: object) -> list[object]:
         case [str(pointer), str(operator), value]:
             return [pointer, _OPERATORS.get(operator, operator), value]
     raise InvalidParameter(
-        'where must be a list of (pointer, operator, value), such as [("/battery", "<", 20)]'
+        'where must be text, or a list of (pointer, operator, value), such as [("/battery", "<", 20)]'
     )
 
 

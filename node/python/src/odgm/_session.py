@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 
 import zenoh
 
+from ._contexts import Context
 from ._errors import ConnectError, InvalidParameter
 
 File: TypeAlias = str | os.PathLike[str]
@@ -37,6 +38,8 @@ def endpoints(given: str | Iterable[str]) -> list[str]:
 
 
 def _endpoint(text: str) -> str:
+    if named := re.fullmatch(r"(tcp|tls|quic|udp)(?:://|/)([\w.-]+|\[[\w:.]+\])(:\d+)?/?", text):
+        return f"{named[1]}/{named[2]}{named[3] or ':7447'}"
     if "/" in text:
         return text
     return f"tcp/{text}" if re.search(r":\d+$", text) else f"tcp/{text}:7447"
@@ -48,16 +51,13 @@ def login(
     cacert: File | None,
     cert: File | None,
     key: File | None,
+    defaults: Context,
 ) -> dict[str, Any]:
-    """Returns the zenoh settings for credentials. An omitted one is taken from the command line's variable."""
-    user = user or os.environ.get("ODGM_USER")
-    if user and password is None and (file := os.environ.get("ODGM_PASSWORD_FILE")):
-        password = Path(file).read_text().rstrip("\r\n")
-    cacert, cert, key = (
-        _file(cacert, "ODGM_CACERT"),
-        _file(cert, "ODGM_CERT"),
-        _file(key, "ODGM_KEY"),
-    )
+    """Returns the zenoh settings for credentials."""
+    user = user or defaults.user
+    if user and password is None and defaults.password_file:
+        password = Path(defaults.password_file).read_text().rstrip("\r\n")
+    cacert, cert, key = _file(cacert or defaults.cacert), _file(cert or defaults.cert), _file(key or defaults.key)
     if bool(user) != (password is not None):
         raise InvalidParameter("user and password must be given together")
     if bool(cert) != bool(key):
@@ -76,8 +76,7 @@ def login(
     return settings
 
 
-def _file(given: File | None, variable: str) -> str | None:
-    path = given or os.environ.get(variable)
+def _file(path: File | None) -> str | None:
     if not path:
         return None
     # zenoh would report an unreadable file as a failed connection. It reads the file again when it reconnects.

@@ -9,8 +9,8 @@ from typing import Any, Literal, TypeAlias
 Json: TypeAlias = Mapping[str, Any] | Sequence[Any] | str | int | float | bool | None
 Value: TypeAlias = bytes | bytearray | memoryview | Json
 """Bytes are stored as they are, a string as UTF-8 text, and anything else as JSON."""
-Duration: TypeAlias = float | timedelta
-"""Seconds, or a `timedelta`."""
+Duration: TypeAlias = float | timedelta | str
+"""Seconds, a `timedelta`, or text such as `10s` or `1h30m`."""
 Moment: TypeAlias = datetime | timedelta | str | float
 """A time (a `datetime` with a zone, RFC 3339 text, or Unix seconds), or an age (a `timedelta`, or text like `10m`)."""
 Source: TypeAlias = Literal["live", "replayed", "listed"]

@@ -251,7 +251,13 @@ fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refus
             (None, Some(Find { query, after }))
         }
     };
-    let filter = parser.text("where").map_or_else(|| Ok(Filter::default()), |json| json.parse());
+    let filter = parser.text("where").map_or_else(
+        || Ok(Filter::default()),
+        |given| {
+            let is_text = !given.trim_start().starts_with(['[', '{']) && given.contains(['=', '<', '>']);
+            if is_text { Filter::from_text(&given) } else { given.parse() }
+        },
+    );
     let filter =
         filter.map_err(|problem| Refusal::parameter(format!("invalid parameter where: {problem}")))?;
     let [sum, min, max] =

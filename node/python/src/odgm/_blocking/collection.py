@@ -188,9 +188,15 @@ class Collection:
         """Returns the largest number at a JSON pointer, or `None` if there is none."""
         return run(self._core.max(pointer, pattern, **selection))
 
-    def history(self, key: str, *, previous: bool = False) -> builtins.list[Event]:
-        """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values."""
-        return run(self._core.history(key, previous=previous))
+    def history(
+        self, key: str, *, since: Moment | None = None, until: Moment | None = None, previous: bool = False
+    ) -> builtins.list[Event]:
+        """Returns the retained changes of a key or a pattern, oldest first. `previous` adds the replaced values.
+
+        `since` and `until` select a period, without its end. For the name of a series, they select its samples, whose
+        `time` is then their own.
+        """
+        return run(self._core.history(key, since=since, until=until, previous=previous))
 
     def watch(
         self, pattern: str = "**", *, initial: bool = False, after: str | None = None, previous: bool = False

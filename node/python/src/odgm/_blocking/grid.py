@@ -18,7 +18,8 @@ from .coordination import Lock
 def connect(
     endpoints: str | Iterable[str] | zenoh.Session | None = None,
     *,
-    root: str = "odgm",
+    context: str | None = None,
+    root: str | None = None,
     user: str | None = None,
     password: str | None = None,
     cacert: File | None = None,
@@ -36,7 +37,8 @@ def connect(
     Args:
         endpoints: Such as `"a:7447,b:7447"` or `["tls/a:7447"]`; by default `127.0.0.1:7447`. An open zenoh session
             is used as it is, and is not closed with the grid.
-        root: The `cluster.root` of the nodes.
+        context: A context of the command line, which supplies the defaults instead of the variables.
+        root: The `cluster.root` of the nodes; by default `odgm`.
         cacert: PEM file with the authorities that signed the certificates of the nodes.
         cert: PEM file with the client certificate, whose private key is in the file `key`.
         wait: How long to wait for a node that is still starting; `None` for no limit. A rejected login fails sooner.
@@ -46,6 +48,7 @@ def connect(
     """
     opening = aio.connect(
         endpoints,
+        context=context,
         root=root,
         user=user,
         password=password,
@@ -99,6 +102,7 @@ class Grid:
         replicas: int | None = None,
         indexes: Mapping[str, str] | Iterable[Mapping[str, str]] = (),
         capture: str | Mapping[str, Any] | Iterable[str | Mapping[str, Any]] = (),
+        series: Duration | None = None,
         exist_ok: bool = False,
         **description: Json,
     ) -> Collection:
@@ -108,6 +112,7 @@ class Grid:
             indexes: Names with their JSON pointers, such as `{"battery": "/battery"}`, or a list of descriptions.
             capture: Key expressions whose puts and deletes are stored, such as `"fleet/**"`, or descriptions such as
                 `{"keys": "fleet/**", "object_chunks": 2, "ttl": 3600}`.
+            series: Keeps every captured sample for this long, such as `"30d"`.
             exist_ok: Returns an existing collection as it is, instead of raising `Exists`.
             description: Further fields of the description, such as `partition_by`, `events` and `limits`.
         """
@@ -118,6 +123,7 @@ class Grid:
             replicas=replicas,
             indexes=indexes,
             capture=capture,
+            series=series,
             exist_ok=exist_ok,
             **description,
         )
@@ -145,11 +151,11 @@ class Grid:
         """Sends a request to a path under `@admin`, such as `collections` or `nodes/odgm-0`, and returns its JSON."""
         return run(self._core.admin(path, op, body, **parameters))
 
-    def synced(self, collection: str, objects: str = "", *, wait: float | None = None) -> bool:
+    def synced(self, collection: str, objects: str = "", *, wait: Duration | None = None) -> bool:
         """Returns whether this robot and its site have exchanged all changes from before the call.
 
-        `objects` is a prefix of ids. With `wait`, waits up to that many seconds, at most an hour. Otherwise returns at
-        once while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
+        `objects` is a prefix of ids. With `wait`, waits that long, at most an hour. Otherwise returns at once
+        while the site is unreachable, and within 5 s. Raises `NotFound` if nothing syncs the objects.
         """
         return run(self._core.synced(collection, objects, wait=wait))
 

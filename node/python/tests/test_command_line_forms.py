@@ -1,0 +1,85 @@
+"""The arguments that the package accepts as the command line does."""
+
+import time
+from datetime import datetime, timedelta, timezone
+
+import odgm
+import pytest
+
+
+def test_durations_are_text(things):
+    before = datetime.now(timezone.utc)
+    assert abs(things.put("a", 1, ttl="1h30m").expires - before - timedelta(minutes=90)) < timedelta(minutes=1)
+    with things.lock("door", ttl="1m", wait="30s") as lock:
+        assert lock.held
+    for wrong in "10", "soon", "-1s", "", "0s":
+        with pytest.raises(odgm.InvalidParameter, match="ttl must be"):
+            things.put("b", 1, ttl=wrong)
+    assert things.get("b") is None
+
+
+def test_filters_are_text(things):
+    things.put_many({"a": {"n": 1, "s": "x;y"}, "b": {"n": 5, "s": "x;y"}, "c": {"n": 1, "s": "z"}})
+    assert [item.key for item in things.list(where="/n < 2 and /s = x;y")] == ["a"]
+    assert things.sum("/n", where="/s != z") == 6 and things.count(where="") == 3
+    for wrong, cause in ("/n < 2 or /n > 3", "'or' is not supported"), ("n < 2", "pointer"):
+        with pytest.raises(odgm.InvalidParameter, match=cause):
+            things.count(where=wrong)
+
+
+def test_a_history_has_a_period(things):
+    for value in "abc":
+        things.put("key", value)
+    first, second, third = things.history("key")
+    assert things.history("key", since=second.time) == [second, third]
+    assert things.history("key", since="1h", until=f"{third.time:%Y-%m-%dT%H:%M:%S.%f}Z") == [first, second]
+    assert things.history("key", until="1h") == []
+    with pytest.raises(odgm.InvalidParameter, match="since"):
+        things.history("key", since="2026-13-01T00:00:00Z")
+
+
+def test_a_history_warns_if_its_period_is_no_longer_retained(grid, name, caplog):
+    things = grid.create_collection(name, partitions=1, events={"retain": {"count": 2}})
+    things.put("key", 0)
+    since = things.get("key").time
+    for value in range(1, 9):
+        things.put("key", value)
+    assert things.history("key", since=things.get("key").time) and not caplog.records
+    assert [event.json() for event in things.history("key", since=since)] == [7, 8]
+    assert "no longer be retained" in caplog.text
+
+
+def test_the_period_of_a_series_selects_samples_by_their_own_times(grid, name):
+    with pytest.raises(odgm.InvalidParameter, match="needs a capture"):
+        grid.create_collection(name, series="1d")
+    series = grid.create_collection(name, capture="plant/*/level", series="1d")
+    now = int(time.time())
+    assert series.upload("plant/a/level", [(now - hours * 3600, hours) for hours in (30, 3, 2, 1)]) == [now - 30 * 3600]
+    samples = series.history("plant/a/level", since="150m")
+    assert [(it.time.timestamp(), it.json()) for it in samples] == [(now - 7200, 2), (now - 3600, 1)]
+    assert [it.json() for it in series.history("plant/a/level", until=now - 7200)] == [3]
+
+
+def test_a_context_replaces_the_variables(node, things, tmp_path, monkeypatch):
+    file = tmp_path / "contexts.yaml"
+    monkeypatch.setenv("ODGM_CONTEXTS", str(file))
+    with pytest.raises(odgm.InvalidParameter, match="No such file"):
+        odgm.connect(context="lab")
+    file.write_text(f"""
+        current: wrong
+        contexts:
+          lab: {{connect: ['tcp://127.0.0.1:{node.port}'], user: null}}
+          wrong: {{conect: []}}
+          secured: {{user: alice, password_file: alice.password}}
+    """)
+    things.put("a", 1)
+    with odgm.connect(node.endpoint) as grid:
+        assert grid.collection(things.name).get("a")
+    monkeypatch.setenv("ODGM_USER", "nobody")
+    with odgm.connect(context="lab") as grid:
+        assert grid.collection(things.name).get("a")
+    for context, cause in ("home", "available: lab, secured, wrong"), ("wrong", "contexts.wrong.conect"):
+        with pytest.raises(odgm.InvalidParameter, match=cause):
+            odgm.connect(context=context)
+    with pytest.raises(FileNotFoundError, match=str(tmp_path / "alice.password")):
+        odgm.connect(node.endpoint, context="secured")
