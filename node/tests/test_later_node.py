@@ -15,7 +15,9 @@ from later_node import FIELD, REFUSAL, SCENARIOS, LaterNode
 from nodes import PROGRAM, REPOSITORY, Node, Proxy, running
 from shared_scenarios import play
 
-WITHOUT_A_NODE = ["start", "demo", "recover", "config", "doctor", "completions", "man", "access test", "snapshot verify"]
+WITHOUT_A_NODE = [
+    "start", "demo", "recover", "config", "doctor", "completions", "man", "version", "access test", "snapshot verify",
+]
 # These start their own nodes, or need Kubernetes.
 WITH_OWN_NODES = ["bench", "kubernetes"]
 

@@ -138,6 +138,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
         Command::Completions { shell } => manual::completions(shell)?,
         Command::Man { dir } => manual::man(dir.as_deref())?,
+        Command::Version => manual::version(common.output)?,
         Command::Bench(bench) => bench::run(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
         Command::Backup(backup) => backup::run(&common, backup).await?,
@@ -151,9 +152,9 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Lock(lock) => return lock::run(&common, lock).await,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
-        command => {
-            match &command {
-                Command::Put(put) => objects::check_put(put)?,
+        mut command => {
+            match &mut command {
+                Command::Put(put) => objects::prepare_put(put)?,
                 Command::Delete(delete) => delete::check(delete)?,
                 Command::Collection(Collection::Delete { name, yes: false, .. }) => {
                     administration::ask_before_delete(name)?;
@@ -241,6 +242,7 @@ async fn ask(client: &GridClient, common: &Common, mut command: Command) -> Resu
         | Command::Cluster(Cluster::Check { .. })
         | Command::Completions { .. }
         | Command::Man { .. }
+        | Command::Version
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Recover(_)

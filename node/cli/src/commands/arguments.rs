@@ -4,6 +4,7 @@ mod administration;
 mod backup;
 mod contexts;
 mod dashes;
+mod endpoints;
 mod file;
 mod fleet;
 mod groups;
@@ -14,6 +15,7 @@ mod lists;
 mod lock;
 mod mirror;
 mod objects;
+mod prefixes;
 mod put_back;
 mod records;
 mod recover;
@@ -33,7 +35,6 @@ use odgm_node_daemon::config::{Period, Permission, Setting};
 use odgm_node_daemon::process::telemetry::LogFormat;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
-use odgm_transport::endpoint;
 
 use crate::output::Format;
 
@@ -92,6 +93,7 @@ impl Cli {
                 | Command::Recover(_)
                 | Command::Completions { .. }
                 | Command::Man { .. }
+                | Command::Version
                 | Command::LockedCommand(_)
         ) {
             return Ok(cli);
@@ -134,14 +136,14 @@ pub struct Common {
     /// Named context in ~/.config/odgm/contexts.yaml that supplies the endpoints and credentials.
     #[arg(long, global = true, env = "ODGM_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// Comma-separated node endpoints, tried in order. `HOST:PORT` is short for `tcp/HOST:PORT`.
+    /// Comma-separated node endpoints, tried in order. The protocol defaults to tcp, and the port to 7447.
     #[arg(
         long,
         global = true,
         env = "ODGM_CONNECT",
         value_delimiter = ',',
         default_value = "tcp/127.0.0.1:7447",
-        value_parser = endpoint::complete,
+        value_parser = endpoints::complete,
         value_name = "ENDPOINT"
     )]
     pub connect: Vec<String>,
@@ -208,7 +210,7 @@ pub enum Command {
     #[command(visible_alias = "set")]
     Put(Put),
     /// Delete an object with its entries, or one entry.
-    #[command(visible_alias = "del")]
+    #[command(visible_aliases = ["del", "rm"])]
     Delete(Delete),
     /// Add to a decimal integer and print the new value. A missing key counts as 0.
     Increment(Increment),
@@ -223,7 +225,7 @@ pub enum Command {
     LockedCommand(LockedCommand),
     /// Return failed items to their work queue.
     PutBack(PutBack),
-    /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
+    /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a*'.
     #[command(visible_alias = "ls")]
     List(List),
     /// Print changes as they are committed.
@@ -302,6 +304,8 @@ pub enum Command {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Print the version of this program.
+    Version,
     /// The steps that the Helm chart runs in its pods.
     #[command(subcommand)]
     Kubernetes(Kubernetes),

@@ -1,6 +1,6 @@
 //! Commands for objects.
 
-use std::io::Read;
+use std::io::{BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use odgm_node_daemon::topics::Decoded;
@@ -46,6 +46,9 @@ async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgume
         Decoded::Failed(cause) => {
             Err(Failure::Refused(format!("{collection}/{path}: {cause}; --raw prints its bytes")))
         }
+        _ if format == Format::Text && get.keys.len() == 1 && is_redirected_binary(&found.value) => {
+            Ok(output::raw(&found.value)?)
+        }
         _ if format == Format::Text => Ok(output::line(&found.value)?),
         decoded => {
             let partition = client.partition(collection, &key.object).await?;
@@ -55,8 +58,24 @@ async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgume
     }
 }
 
-/// Refuses an oversized file before a session is opened.
-pub(super) fn check_put(put: &Put) -> Result<(), Failure> {
+/// Whether a line break after this value would corrupt the file or pipe that receives it.
+fn is_redirected_binary(value: &[u8]) -> bool {
+    let is_text = |letter: char| !letter.is_ascii_control() || "\t\n\r\x0c\x1b".contains(letter);
+    !std::io::stdout().is_terminal() && !str::from_utf8(value).is_ok_and(|text| text.chars().all(is_text))
+}
+
+/// Refuses a missing value or an oversized file before a session is opened.
+pub(super) fn prepare_put(put: &mut Put) -> Result<(), Failure> {
+    if put.value.is_none() && put.file.is_none() {
+        // An unset variable in a script, or a failed command before the pipe, must not erase the value.
+        let mut stdin = std::io::stdin().lock();
+        if stdin.is_terminal() || !stdin.fill_buf().is_ok_and(|bytes| !bytes.is_empty()) {
+            return Err(Failure::Usage(
+                "a value is required: give VALUE or --file, or send it to stdin".into(),
+            ));
+        }
+        put.value = Some("-".to_owned());
+    }
     let file = put.file.as_ref().and_then(|path| path.metadata().ok());
     check_size(file.map_or(0, |file| file.len()), MAX_VALUE_BYTES)
 }

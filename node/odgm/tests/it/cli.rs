@@ -19,7 +19,7 @@ fn a_usage_error_exits_with_2_and_prints_to_stderr() {
         &["put", "users/@x", "v"],
         &["increment", "users/n", "--by", "x"],
         &["start", "--set", "nonsense"],
-        &["get", "users/alice", "--connect", "nonsense"],
+        &["get", "users/alice", "--connect", "no sense"],
         &["delete", "users/*"],
         &["bench", "kv", "--clients", "0"],
         &["bench", "storage", "--fast"],

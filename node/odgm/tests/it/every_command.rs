@@ -19,7 +19,7 @@ const COPIES: &str = "export import backup restore snapshot";
 const ROBOTS: &str = "mirror sync fleet";
 const COLLECTIONS: &str = "collection";
 const CLUSTER: &str = "status cluster shard node";
-const MACHINE: &str = "config access doctor recover completions man";
+const MACHINE: &str = "config access doctor recover completions man version";
 /// These start nodes themselves. Their tests are in `first_start.rs` and `tests/benchmarks`.
 const STARTERS: &str = "start demo bench";
 
@@ -217,6 +217,7 @@ fn the_settings_and_the_data_of_a_node_are_inspected() {
     tour.shows("access whoami", "no access control");
     tour.shows("completions bash", "put-back");
     tour.shows("man", ".TH");
+    tour.shows("version", env!("CARGO_PKG_VERSION"));
     tour.run("put default/alice hello");
     assert_eq!(node.terminate(), Some(0));
     tour.run(&format!("doctor --data {}", node.data_dir().display()));

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Command;
 use odgm_node_daemon::config::Document;
-use odgm_transport::endpoint;
 use serde::Deserialize;
+
+use super::endpoints;
 
 /// The environment variable that names the file.
 const FILE: &str = "ODGM_CONTEXTS";
@@ -123,7 +124,7 @@ pub(super) fn named(name: &str, file: Option<PathBuf>) -> Result<Context, String
     let file = file.ok_or_else(|| missing(None))?;
     let mut context = Contexts::read(&file)?.ok_or_else(|| missing(Some(&file)))?.select(name, &file)?;
     let complete = |text: &str| {
-        endpoint::complete(text).map_err(|allowed| format!("invalid endpoint {text:?}: {allowed}"))
+        endpoints::complete(text).map_err(|allowed| format!("invalid endpoint {text:?}: {allowed}"))
     };
     let endpoints = context.connect.iter().flat_map(|list| list.split(',')).map(complete);
     context.connect = endpoints.collect::<Result<_, _>>()?;
@@ -192,7 +193,7 @@ contexts:
         for (file, chosen, reason) in [
             (FILE, Some("home"), "has no context \"home\"; available: lab, site"),
             ("contexts: {a: {conect: []}}", None, "contexts.a.conect"),
-            ("contexts: {a: {connect: [10.0.0.1]}}", Some("a"), "10.0.0.1"),
+            ("contexts: {a: {connect: ['10.0.0.1:']}}", Some("a"), "10.0.0.1:"),
             ("a: [", None, "invalid YAML"),
         ] {
             let refused = read(file, chosen, &[]).unwrap_err();

@@ -2,13 +2,16 @@
 //!
 //! clap treats everything that begins with a dash as an option, and reads `-hello` as `-h`, which prints the
 //! help. Here only the options that the command defines count as options. All other arguments are values, and
-//! are passed to clap after `--`.
+//! are passed to clap after `--`, unless they look like a mistyped option.
 
 use std::ffi::OsString;
 use std::iter::Peekable;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Error};
+use odgm_transport::spelling;
+
+use super::prefixes;
 
 /// Rewrites a command line so that clap parses its values as values. `root` must already be built.
 pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsString>, Error> {
@@ -49,7 +52,15 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
                 return Err(refuse(command, message));
             }
             Some(option) => take(command, option, part, &text, &mut parts, &mut protected),
-            None if awaited.is_some_and(Arg::is_allow_hyphen_values_set) => values.push(part),
+            None if awaited.is_some_and(Arg::is_allow_hyphen_values_set) => {
+                if let Some(name) = mistyped(command, &text) {
+                    let message = format!(
+                        "unexpected argument '{text}' found; did you mean --{name}? Put -- before it if it is a value"
+                    );
+                    return Err(refuse(command, message));
+                }
+                values.push(part);
+            }
             // clap would parse the first letter as an option.
             None if !text.starts_with("--") => {
                 return Err(refuse(command, format!("unexpected argument '{text}' found")));
@@ -57,6 +68,7 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
             None => protected.push(part),
         }
     }
+    prefixes::expand(command, &mut protected, &mut values);
     if values.iter().any(|value| is_dashed(&value.to_string_lossy())) {
         protected.push("--".into());
     }
@@ -105,6 +117,24 @@ fn option<'a>(command: &'a Command, text: &str) -> Option<&'a Arg> {
     let values = option.get_possible_values();
     let fits = attached.is_empty() || values.iter().any(|value| value.matches(attached, false));
     fits.then_some(option)
+}
+
+/// Returns the option that an unknown one was probably meant to be. After a single dash, only the whole name counts.
+fn mistyped<'a>(command: &'a Command, text: &str) -> Option<&'a str> {
+    let given = text.split('=').next()?;
+    let word = given.strip_prefix("--").or_else(|| given.strip_prefix('-'))?;
+    let is_word = word.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter));
+    let mut names = command.get_arguments().filter_map(Arg::get_long);
+    match (is_word, given.starts_with("--")) {
+        (false, _) => None,
+        (true, true) => {
+            let shortened =
+                || command.get_arguments().filter_map(Arg::get_long).find(|it| it.starts_with(word));
+            spelling::intended(word, names).or_else(|| shortened().filter(|_| word.len() > 1))
+        }
+        (true, false) => names.find(|name| *name == word),
+    }
 }
 
 /// Consumes an option and its value, which may begin with a dash unless it is an option itself.

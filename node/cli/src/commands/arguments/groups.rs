@@ -13,7 +13,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Move data", &["file", "sync", "mirror", "fleet", "import", "export"]),
     ("Administer a cluster", &["status", "collection", "cluster", "node", "shard", "meta", "access"]),
     ("Back up and repair", &["backup", "restore", "snapshot", "doctor", "recover"]),
-    ("Tools", &["bench", "completions", "man", "kubernetes"]),
+    ("Tools", &["bench", "completions", "man", "version", "kubernetes"]),
 ];
 
 /// Replaces clap's list of commands. The result hides them, so it is not suitable for completions or manual pages.

@@ -73,11 +73,27 @@ impl std::str::FromStr for PatternArgument {
 
         Ok(PatternArgument {
             collection,
-            pattern: pattern.map(str::to_owned),
+            pattern: pattern.map(|pattern| Vec::from_iter(pattern.split('/').map(zenoh_chunk)).join("/")),
             captured: None,
             names: Box::default(),
         })
     }
+}
+
+/// Translates the shell's `robot*` to zenoh's `robot$*`.
+fn zenoh_chunk(chunk: &str) -> String {
+    if chunk.chars().all(|letter| letter == '*') {
+        return chunk.to_owned();
+    }
+    let mut translated = String::with_capacity(chunk.len() + 1);
+    for letter in chunk.chars() {
+        match letter {
+            '*' if translated.ends_with('*') => {}
+            '*' if !translated.ends_with('$') => translated.push_str("$*"),
+            other => translated.push(other),
+        }
+    }
+    translated
 }
 
 impl PatternArgument {

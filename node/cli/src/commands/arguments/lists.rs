@@ -16,6 +16,9 @@ use super::objects::Consistency;
 pub struct List {
     /// collection[/object[/entry]], wildcards allowed
     pub pattern: PatternArgument,
+    /// List the keys that begin with this text.
+    #[arg(long)]
+    pub prefix: bool,
     /// List only the ids, or the entries of one object, from this name on.
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     pub start: Option<String>,
@@ -81,6 +84,9 @@ impl List {
 pub struct WatchArguments {
     /// collection[/object[/entry]], wildcards allowed
     pub pattern: PatternArgument,
+    /// Watch the keys that begin with this text.
+    #[arg(long)]
+    pub prefix: bool,
     /// Replay from this revision first.
     #[arg(long, value_name = "REV")]
     pub from: Option<u64>,

@@ -23,6 +23,9 @@ pub struct Get {
     /// collection/object[/entry]
     #[arg(required = true)]
     pub keys: Vec<KeyArgument>,
+    /// List the keys that begin with this text, with their values.
+    #[arg(long)]
+    pub prefix: bool,
     /// Read the state of this long ago (10m), or of a time (2026-12-01T08:00:00Z).
     #[arg(long, value_name = "TIME")]
     pub at: Option<Moment>,
@@ -62,8 +65,8 @@ impl Conditions {
 pub struct Put {
     /// collection/object[/entry]
     pub key: KeyArgument,
-    /// The value; - reads stdin. Put -- before a value that is also an option, such as --ttl.
-    #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
+    /// The value, by default from stdin. Put -- before a value that resembles an option, such as --ttl.
+    #[arg(conflicts_with = "file", allow_hyphen_values = true)]
     pub value: Option<String>,
     /// Read the value from this file.
     #[arg(long)]
@@ -91,6 +94,9 @@ pub struct Delete {
     /// collection/object[/entry], or a pattern of objects with --yes
     #[arg(required = true)]
     pub keys: Vec<PatternArgument>,
+    /// Delete the keys that begin with this text. Requires --yes.
+    #[arg(long)]
+    pub prefix: bool,
     /// Delete everything that a pattern matches.
     #[arg(long)]
     pub yes: bool,

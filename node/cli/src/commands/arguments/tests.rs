@@ -142,7 +142,11 @@ fn endpoint_without_a_protocol_defaults_to_tcp() {
     let meant =
         ["tcp/localhost:7447", "tcp/[::1]:7447", "tls/node.example:7447", "unixsock-stream//run/odgm"];
     assert_eq!(connect(given).unwrap(), meant);
-    for missing in ["", "a:1,", "localhost", "localhost:"] {
+    let given = "site,10.0.0.1,[::1],tcp://site:1/,tls://site,quic/site,tcp/site:1#iface=lo";
+    let meant = "tcp/site:7447,tcp/10.0.0.1:7447,tcp/[::1]:7447,tcp/site:1,tls/site:7447,quic/site:7447,\
+                 tcp/site:1#iface=lo";
+    assert_eq!(connect(given).unwrap().join(","), meant);
+    for missing in ["", "a:1,", "7447", "localhost:", "two words"] {
         assert!(connect(missing).unwrap_err().to_string().contains("tcp/10.0.0.1:7447"), "{missing}");
     }
 }
@@ -156,7 +160,6 @@ fn invalid_usage_is_rejected() {
         "get users",
         "get users/*",
         "get Users/a",
-        "put users/alice",
         "put users/alice v --file f",
         "put users/alice v --if-absent --if-present",
         "put users/@a v",
@@ -201,6 +204,46 @@ fn value_may_begin_with_any_character() {
     for options in [["-ojson", "v"], ["v", "-ojson"], ["-o=json", "v"], ["--output=json", "v"]] {
         let cli = read(&[&["put", "c/k"][..], &options].concat()).unwrap();
         assert_eq!(cli.common.output, crate::output::Format::Json, "{options:?}");
+    }
+}
+
+#[test]
+fn a_mistyped_option_is_no_value() {
+    for (mistyped, meant) in [
+        ("--fiel=x.json", "--file"),
+        ("--tll=30s", "--ttl"),
+        ("-ttl=30s", "--ttl"),
+        ("--TTL", "--ttl"),
+        ("--if_absent", "--if-absent"),
+        ("--absent", "--if-absent"),
+        ("--enc=text/plain", "--encoding"),
+    ] {
+        let error = read(&["put", "c/k", mistyped]).unwrap_err().to_string();
+        assert!(error.contains(&format!("did you mean {meant}?")), "{error}");
+        assert_eq!(put(&["put", "c/k", "--", mistyped]), (mistyped.into(), None));
+    }
+    for value in ["---\nkey: 1", "- file", "-red", "-----BEGIN KEY-----"] {
+        assert_eq!(put(&["put", "c/k", value]), (value.into(), None));
+    }
+}
+
+#[test]
+fn prefixes_and_the_wildcards_of_the_shell_become_patterns() {
+    for (line, pattern) in [
+        ("list c/robot*", "robot$*"),
+        ("list c/robot$*", "robot$*"),
+        ("list c/*-1**/**", "$*-1$*/**"),
+        ("list c/robot --prefix", "robot$*/**"),
+        ("list --prefix c/robot*", "robot$*/**"),
+        ("list c/robot/ --prefix", "robot/*/**"),
+        ("list c/ --prefix", "*/**"),
+        ("get c --prefix", "*/**"),
+    ] {
+        let Command::List(list) = read(&Vec::from_iter(line.split(' '))).unwrap().command else {
+            panic!("{line}")
+        };
+        assert_eq!(list.pattern.pattern.as_deref(), Some(pattern), "{line}");
+        assert_eq!(list.values, line.starts_with("get"), "{line}");
     }
 }
 
