@@ -12,17 +12,24 @@ use crate::state::Change;
 /// The size of a pack, unless it has only one change. A congested link drops a pack as a whole.
 const PACK_BYTES: usize = 32 << 10;
 
-/// The pause between packs for each further change that a commit has, and the longest pause.
-const PAUSE_PER_CHANGE: Duration = Duration::from_millis(2);
-const MAX_PAUSE: Duration = Duration::from_millis(10);
-
-/// Returns how long to gather changes after a pack, given the size of the recent commits.
+/// Returns the interval between packs, given the size of the recent commits.
 ///
 /// A message to each subscriber costs more than its changes do. Commits are large when writes queue up, and their
-/// events can then wait about as long as the writes did. The events of a lone writer never wait.
-pub(super) fn pause(changes: usize, commits: usize) -> Duration {
-    let further = changes.checked_div(commits).unwrap_or(0).saturating_sub(1);
-    PAUSE_PER_CHANGE.saturating_mul(u32::try_from(further).unwrap_or(u32::MAX)).min(MAX_PAUSE)
+/// events can then wait about as long as the writes did. The events of single writes never wait.
+pub(super) fn interval(changes: usize, commits: usize) -> Duration {
+    Duration::from_millis(match changes.checked_div(commits).unwrap_or(0) {
+        0 | 1 => 0,
+        2 | 3 => 5,
+        _ => 20,
+    })
+}
+
+/// Returns the time until the next multiple of `interval` on an NTP64 clock. All shards then publish together, so
+/// their packs share the messages and wake-ups of a subscriber.
+pub(super) fn until_next(interval: Duration, wall_clock: u64) -> Duration {
+    let nanoseconds = ((wall_clock & u64::from(u32::MAX)) * 1_000_000_000) >> 32;
+    let elapsed = nanoseconds.checked_rem(interval.subsec_nanos().into()).unwrap_or(0);
+    interval - Duration::from_nanos(elapsed)
 }
 
 pub(super) struct EventPacker {
@@ -109,9 +116,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_large_commits_cause_a_pause() {
-        let millis = |changes, commits| pause(changes, commits).as_millis();
+    fn only_large_commits_make_packs_wait_for_a_shared_moment() {
+        let wall_clock = crate::runtime::ntp64(Duration::from_micros(1_800_000_000_047_500));
+        let millis = |changes, commits| until_next(interval(changes, commits), wall_clock).as_millis();
         assert_eq!([millis(0, 0), millis(1, 1), millis(64, 64)], [0; 3]);
-        assert_eq!([millis(2, 1), millis(8, 2), millis(usize::MAX, 1)], [2, 6, 10]);
+        assert_eq!([millis(2, 1), millis(8, 2), millis(usize::MAX, 1)], [2, 12, 12]);
     }
 }

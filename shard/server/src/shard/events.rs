@@ -237,7 +237,7 @@ impl EventManager {
             packer: None,
         };
         let mut batches = Vec::new();
-        let mut pause = Duration::ZERO;
+        let mut interval = Duration::ZERO;
         let mut packs_due = R::Instant::now();
         loop {
             let holds_changes = publisher.holds_changes();
@@ -250,12 +250,13 @@ impl EventManager {
             }
             let commits = std::mem::take(&mut batches);
             if !commits.is_empty() {
-                pause = event_packer::pause(commits.iter().map(|it| it.changes.len()).sum(), commits.len());
+                interval =
+                    event_packer::interval(commits.iter().map(|it| it.changes.len()).sum(), commits.len());
             }
             let now = R::Instant::now();
             let are_packs_due = now >= packs_due;
             if are_packs_due {
-                packs_due = now + pause;
+                packs_due = now + event_packer::until_next(interval, R::wall_clock());
             }
             let bytes: usize = commits.iter().flat_map(|commit| &commit.changes).map(weight).sum();
             let effort = publisher.effort(&commits, bytes);
