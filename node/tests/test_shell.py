@@ -68,6 +68,7 @@ def test_prefixes_select_captured_keys_by_their_own_names(shell, grid):
     fleet = grid.create_collection("fleet", capture="fleet/**")
     fleet.put_many({f"fleet/{name}": "1" for name in ("r1/arm/angle", "r1/battery", "r10/battery", "s1/battery")})
     assert shell("odgm list fleet/r1/ --prefix").split() == [b"fleet/r1/arm/angle", b"fleet/r1/battery"]
+    assert "ambiguous" in shell("odgm rm fleet/s1% --prefix --yes", code=2)
     shell("odgm rm fleet/r --prefix --yes")
     assert [name for name, _ in fleet.captured()] == ["fleet/s1/battery"]
 

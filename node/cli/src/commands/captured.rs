@@ -32,6 +32,12 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
         _ => Purpose::Write,
     };
     let is_put = matches!(command, Command::Put(_));
+    let is_prefix = match &*command {
+        Command::List(list) => list.prefix,
+        Command::Watch(watch) => watch.prefix,
+        Command::Delete(delete) => delete.prefix,
+        _ => false,
+    };
     let (keys, patterns) = match command {
         Command::Get(get) => (get.keys.iter_mut().collect(), vec![]),
         Command::Put(put) => (vec![&mut put.key], vec![]),
@@ -74,6 +80,9 @@ pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Resul
             && let Some((collection, name)) = resolver.find_collection(&pattern.collection, path).await?
         {
             (pattern.collection, pattern.pattern) = (collection, Some(name));
+        }
+        if is_prefix {
+            resolver.check_prefix(pattern).await?;
         }
         if resolver.topic_pattern(pattern, purpose).await? {
             continue;
@@ -262,6 +271,18 @@ impl Resolver<'_> {
             _ => {}
         }
         Ok(None)
+    }
+
+    /// Stored ids escape the `/` of captured keys with `%`, so such a prefix could select keys that do not begin with it.
+    async fn check_prefix(&mut self, argument: &PatternArgument) -> Result<(), Failure> {
+        let has_escape = argument.pattern.as_ref().is_some_and(|pattern| pattern.contains('%'));
+        if has_escape && *self.captures(&argument.collection).await? != CapturedNames::default() {
+            return Err(Failure::Usage(
+                "a prefix with % is ambiguous in a collection with captures; use a pattern of stored ids"
+                    .into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Refuses to delete an object with its entries if the argument is also the name of a single captured key.
