@@ -63,5 +63,5 @@ def _sample(item: Item) -> Event | None:
         time = _moment(int(item.entry or "", 16) / 2**32)
     except ValueError:
         return None
-    members = {field.name: getattr(item, field.name) for field in fields(item)}
-    return Event(**members | {"time": time}, deleted=False, source="listed")
+    members = {field.name: getattr(item, field.name) for field in fields(item) if field.name != "time"}
+    return Event(**members, time=time, deleted=False, source="listed")
