@@ -15,7 +15,7 @@ const PACK_BYTES: usize = 32 << 10;
 /// Returns the interval between packs, given the size of the recent commits.
 ///
 /// A message to each subscriber costs more than its changes do. Commits are large when writes queue up, and their
-/// events can then wait about as long as the writes did. The events of single writes never wait.
+/// events can then wait about as long as the writes did. Commits of single changes start no wait.
 pub(super) fn interval(changes: usize, commits: usize) -> Duration {
     Duration::from_millis(match changes.checked_div(commits).unwrap_or(0) {
         0 | 1 => 0,
