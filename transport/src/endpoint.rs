@@ -24,9 +24,8 @@ impl<'a> Address<'a> {
 
     /// Returns the IP address without a DNS lookup. Names of this machine map to the loopback address.
     fn ip(&self) -> Option<IpAddr> {
-        let own_name = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let names_this_machine =
-            self.host.eq_ignore_ascii_case("localhost") || self.host.eq_ignore_ascii_case(own_name().trim());
+        let names_this_machine = self.host.eq_ignore_ascii_case("localhost")
+            || self.host.eq_ignore_ascii_case(&crate::platform::host_name());
         self.host.parse().ok().or_else(|| names_this_machine.then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)))
     }
 

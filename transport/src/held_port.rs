@@ -8,12 +8,12 @@ use tokio::net::TcpSocket;
 ///
 /// It holds a socket that is bound but never listens. The system does not assign such a port to programs that
 /// request an ephemeral port. A program that binds it explicitly with `SO_REUSEADDR` can listen on it, as
-/// zenoh and tokio do.
+/// zenoh and tokio do. Systems other than Linux do not allow that, so there the port is only known to have been free.
 #[derive(Debug)]
 pub struct HeldPort {
     endpoint: String,
     number: u16,
-    _socket: TcpSocket,
+    _socket: Option<TcpSocket>,
 }
 
 impl HeldPort {
@@ -34,7 +34,8 @@ impl HeldPort {
         socket.set_reuseaddr(true)?;
         socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let number = socket.local_addr()?.port();
-        Ok(HeldPort { endpoint: format!("tcp/127.0.0.1:{number}"), number, _socket: socket })
+        let _socket = crate::platform::SHARES_BOUND_PORTS.then_some(socket);
+        Ok(HeldPort { endpoint: format!("tcp/127.0.0.1:{number}"), number, _socket })
     }
 
     /// Returns the port number.

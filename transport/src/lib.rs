@@ -22,6 +22,7 @@ pub mod login;
 pub mod node_identity;
 mod observer;
 pub mod options;
+pub mod platform;
 pub mod proof;
 pub mod redact;
 pub mod relay;

@@ -2,21 +2,14 @@
 
 use std::time::Duration;
 
-use rustix::time::ClockId;
-
-/// On Linux the monotonic clock stops while the machine is suspended. Other systems have no alternative to
-/// it.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const CLOCK: ClockId = ClockId::Boottime;
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-const CLOCK: ClockId = ClockId::Monotonic;
+use crate::platform::UPTIME_CLOCK;
 
 /// tokio's timers stop during a suspend, so a sleep reads the clock again at this interval.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the time since the machine started.
 pub fn now() -> Duration {
-    let now = rustix::time::clock_gettime(CLOCK);
+    let now = rustix::time::clock_gettime(UPTIME_CLOCK);
     Duration::new(u64::try_from(now.tv_sec).unwrap_or(0), u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 

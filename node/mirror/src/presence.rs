@@ -7,6 +7,7 @@ use std::time::Duration;
 use odgm_shard_client::GridClient;
 use odgm_shard_protocol::protocol::fleet::MAX_PROBLEM_CHARS;
 use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_transport::platform::host_name;
 use odgm_transport::session::Call;
 use uuid::Uuid;
 
@@ -105,11 +106,7 @@ impl Presence {
     }
 }
 
-pub(crate) fn host() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-}
-
 /// Names this process to operators.
 pub(crate) fn holder() -> String {
-    format!("{}:{}", host(), std::process::id())
+    format!("{}:{}", host_name(), std::process::id())
 }

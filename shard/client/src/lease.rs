@@ -26,10 +26,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default name of holders and workers: `HOST:PID`.
-pub(super) static THIS_PROCESS: LazyLock<Bytes> = LazyLock::new(|| {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}:{}", host.trim(), std::process::id()).into()
-});
+pub(super) static THIS_PROCESS: LazyLock<Bytes> =
+    LazyLock::new(|| format!("{}:{}", odgm_transport::platform::host_name(), std::process::id()).into());
 
 /// Returns for how long after its request a lease is certainly held.
 pub(super) fn validity(ttl: Duration) -> Duration {

@@ -10,6 +10,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::OnceLock;
 
+use crate::platform;
+
 use tempfile::TempDir;
 
 /// A private directory in which one socket is to be bound.
@@ -42,21 +44,10 @@ impl SocketDirectory {
     pub(crate) fn into_socket(self) -> LocalSocket {
         static CAN_UNLINK: OnceLock<bool> = OnceLock::new();
         let can_unlink = *CAN_UNLINK.get_or_init(|| connect_to_unlinked().is_ok());
-        match self.open_socket() {
+        match platform::open_socket(&self.path()) {
             Ok(file) if can_unlink => LocalSocket::Unlinked(file),
             _ => LocalSocket::InDirectory(self),
         }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn open_socket(&self) -> io::Result<File> {
-        use rustix::fs::{Mode, OFlags};
-        Ok(rustix::fs::open(self.path(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into())
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn open_socket(&self) -> io::Result<File> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -74,7 +65,7 @@ impl LocalSocket {
 fn connect_to_unlinked() -> io::Result<()> {
     let directory = SocketDirectory::create()?;
     let _listener = UnixListener::bind(directory.path())?;
-    let socket = LocalSocket::Unlinked(directory.open_socket()?);
+    let socket = LocalSocket::Unlinked(platform::open_socket(&directory.path())?);
     drop(directory);
     UnixStream::connect(socket.path()).map(drop)
 }

@@ -111,10 +111,8 @@ pub(super) fn quic_stream((send, receive): (quinn::SendStream, quinn::RecvStream
 }
 
 /// Keeps the kernel from queueing megabytes for a slow reader, which would hide its progress and delay urgent messages.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub(super) fn limit_unsent(socket: &TcpStream) {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(128 << 10) {
+    if let Err(error) = crate::platform::limit_unsent(&socket.into(), 128 << 10) {
         tracing::debug!(%error, "failed to set TCP_NOTSENT_LOWAT");
     }
 }

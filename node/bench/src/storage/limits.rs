@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use rustix::fs::{Advice, fadvise};
+use odgm_transport::platform;
 
 use super::scale::Scale;
 use super::timing::megabytes_per_second;
@@ -65,7 +65,7 @@ pub(super) fn forget(dir: &Path) -> anyhow::Result<()> {
         match File::open(&path) {
             Ok(file) => {
                 file.sync_all()?;
-                fadvise(&file, 0, None, Advice::DontNeed)?;
+                platform::evict(&file)?;
             }
             // A concurrent compaction removed the file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

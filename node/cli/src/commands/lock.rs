@@ -3,7 +3,7 @@
 mod child;
 mod guard;
 
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use odgm_shard_client::{GridClient, Lock};
@@ -87,7 +87,7 @@ async fn supervise(lock: &Lock, arguments: &arguments::Lock, signals: &mut Signa
         [("ODGM_LOCK_TOKEN", lock.token().to_string()), ("ODGM_LOCK_INCARNATION", incarnation(lock))];
     let failed = |error| Failure::Refused(format!("failed to start the command: {error}"));
     let (mut deadlines, read_end) = pipe::pipe().map_err(failed)?;
-    let mut guard = child::step(Some(read_end.as_raw_fd()), &arguments.command);
+    let mut guard = child::step(Some(read_end.as_fd()), &arguments.command).map_err(failed)?;
     let mut child = Child::spawn(guard.envs(environment)).map_err(failed)?;
     // The lock outlasts `held_until` by a tenth of its ttl, of which a part is left for the kill.
     let (mut held_until, grace) = (lock.held_until(), arguments.ttl / 12);
@@ -112,7 +112,7 @@ async fn supervise(lock: &Lock, arguments: &arguments::Lock, signals: &mut Signa
             }
             signal = signals.next() => match signal {
                 // A terminal sends these to the command too.
-                Signal::INT | Signal::QUIT if child::is_in_foreground() => {}
+                Signal::INT | Signal::QUIT if odgm_transport::platform::is_in_foreground() => {}
                 signal if FOR_THE_COMMAND.contains(&signal) => child.signal(signal),
                 signal => child.signal_all(signal),
             },

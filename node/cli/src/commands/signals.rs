@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use odgm_transport::platform;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
@@ -15,14 +16,9 @@ pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     pub(super) fn new() -> io::Result<Self> {
         // A signal that is ignored, as under nohup, must stay so for the command. A handler would not be inherited.
-        let status = std::fs::read_to_string("/proc/self/status")?;
-        let ignored = status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok())
-            .unwrap_or(0);
         let optional = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2]
             .into_iter()
-            .filter(|signal| (ignored >> (signal.as_raw() - 1)) & 1 == 0);
+            .filter(|signal| !platform::ignores(*signal));
         let handle = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         [Signal::INT, Signal::TERM]
             .into_iter()

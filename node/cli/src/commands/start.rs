@@ -164,7 +164,7 @@ fn read_token(http: &HttpSection) -> Result<Option<TokenFile>, Failure> {
 /// hundreds of partitions has hundreds of threads that allocate little, so most of each 2 MiB page would be
 /// empty.
 fn use_small_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+    if let Err(error) = odgm_transport::platform::disable_huge_pages() {
         tracing::debug!(%error, "failed to disable transparent huge pages");
     }
 }

@@ -269,8 +269,8 @@ fn check_may_start(dir: &Path) -> anyhow::Result<()> {
 /// Identifies the current boot of the operating system. If the boot id is unavailable, each node start counts
 /// as a new boot.
 fn boot_id() -> String {
-    let read = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    read.map_or_else(|_| uuid::Uuid::new_v4().to_string(), |id| id.trim().to_owned())
+    odgm_transport::platform::boot_id()
+        .map_or_else(|| uuid::Uuid::new_v4().to_string(), |id| id.trim().to_owned())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use odgm_shard_server::containment::contain_future;
+use odgm_transport::platform;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -159,8 +160,8 @@ impl Connection {
         // The connection works without these options.
         let socket = SockRef::from(&stream);
         let _ = socket.set_tcp_nodelay(true);
-        let _ = socket.set_tcp_user_timeout(Some(SEND_TIMEOUT));
-        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES);
+        let _ = platform::limit_unacknowledged(&socket, SEND_TIMEOUT);
+        let _ = platform::limit_unsent(&socket, UNSENT_BYTES);
         match tls {
             None => self.exchange(&mut stream).await,
             Some(tls) => {

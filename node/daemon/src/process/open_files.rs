@@ -5,6 +5,7 @@
 //! uses one. A node that cannot open its tables stops.
 
 use odgm_transport::options::MOST_SESSIONS;
+use odgm_transport::platform::MOST_OPEN_FILES;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::HttpSection;
@@ -17,8 +18,6 @@ const OTHERS: u64 = 64;
 const HTTP: u64 = 128;
 /// File descriptors per session behind the relay: its connection and both ends of a local socket.
 const RELAYED: u64 = 3;
-/// The limit to request when there is no hard limit: the kernel's default per-process maximum.
-const UNLIMITED: u64 = 1 << 20;
 
 /// The shares of the open file limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,7 +31,7 @@ pub(crate) struct Shares {
 /// Raises the soft limit to the hard limit, and divides it.
 pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
     let before = getrlimit(Resource::Nofile);
-    let wanted = before.maximum.unwrap_or(UNLIMITED);
+    let wanted = before.maximum.unwrap_or(MOST_OPEN_FILES);
     let raised = Rlimit { current: Some(wanted), maximum: before.maximum };
     let files = match before.current {
         Some(current) if current < wanted => match setrlimit(Resource::Nofile, raised) {

@@ -13,11 +13,12 @@ use super::options::Options;
 use super::record::{Origin, Record, Slot, Store};
 use super::standby;
 use super::writer::Link;
+use odgm_transport::platform::host_name;
+
 use crate::creation::{create, description_of, exists, for_records};
 use crate::driver::{Driver, release};
 use crate::end::End;
 use crate::fleet::Reporter;
-use crate::presence::host;
 use crate::problem::{At, Problem, Retry, Side};
 use crate::status::{Status, now_unix_ms, steady_ms_at};
 use crate::subset::Subset;
@@ -64,7 +65,7 @@ struct Inspected {
 impl<'a> Plan<'a> {
     /// `source` describes the source cluster to operators.
     pub fn new(source: &str, options: &'a Options, driver: &'a Driver) -> Self {
-        let address = format!("{source} from {}", host());
+        let address = format!("{source} from {}", host_name());
         let subset = Subset::new(&options.target, options.objects.as_deref());
         Plan { options, status: &driver.status, driver, subset, address, link: Link::default() }
     }

@@ -40,7 +40,7 @@ const LARGE_BYTES: usize = 16 << 10;
 
 /// Identifies this start of the machine, or else this process.
 static BOOT: LazyLock<u64> = LazyLock::new(|| {
-    xxh3_64(&std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| Uuid::new_v4().into()))
+    xxh3_64(odgm_transport::platform::boot_id().unwrap_or_else(|| Uuid::new_v4().to_string()).as_bytes())
 });
 
 /// What a sync keeps between its attempts.

@@ -1,14 +1,16 @@
 //! A child process with its descendants.
 //!
 //! The child stays in this process group, so that a command can use the terminal. This process adopts orphaned
-//! descendants (`PR_SET_CHILD_SUBREAPER`), so all of them can be found by their parents in `/proc`.
+//! descendants, so all of them can be found by their parents.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
+use odgm_transport::platform;
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
 
@@ -33,7 +35,7 @@ pub(super) struct Child {
 impl Child {
     /// Starts a step. Call it on the main thread, whose exit counts as the death of the parent.
     pub(super) fn spawn(step: &mut Command) -> io::Result<Self> {
-        process::set_child_subreaper(Some(process::getpid()))?;
+        platform::adopt_orphans()?;
         let exited = unix::signal(SignalKind::child())?;
         Ok(Child { pid: Pid::from_child(&step.spawn()?), exited, exit_code: None })
     }
@@ -97,12 +99,13 @@ impl Child {
     }
 }
 
-/// Returns the step of this program that guards a command, given the descriptor of its pipe, or else executes it.
-pub(super) fn step(pipe: Option<i32>, command: &[OsString]) -> Command {
-    let mut step = Command::new("/proc/self/exe");
+/// Returns the step of this program that guards a command, given the read end of its pipe, or else executes it.
+pub(super) fn step(pipe: Option<BorrowedFd<'_>>, command: &[OsString]) -> io::Result<Command> {
+    pipe.map(platform::share_with_children).transpose()?;
+    let mut step = Command::new(platform::own_program()?);
     step.arg0("odgm").args(["locked-command", &std::process::id().to_string()]);
-    step.args(pipe.map(|pipe| format!("--pipe={pipe}"))).arg("--").args(command);
-    step
+    step.args(pipe.map(|pipe| format!("--pipe={}", pipe.as_raw_fd()))).arg("--").args(command);
+    Ok(step)
 }
 
 /// Returns the exit code by which a shell reports that a signal ended a command.
@@ -114,36 +117,18 @@ pub(super) fn exit_code_of(signal: Signal) -> u8 {
 /// Returns an exit code if the command cannot be run.
 pub(super) fn execute(locked: &LockedCommand) -> u8 {
     let Some((program, arguments)) = locked.command.split_first() else { return output::USAGE };
-    let error = match process::set_parent_process_death_signal(Some(Signal::KILL)) {
+    let error = match platform::die_with_parent() {
         Ok(()) if process::getppid() != Pid::from_raw(locked.parent.max(0)) => return output::REFUSED,
         Ok(()) => Command::new(program).args(arguments).exec(),
-        Err(error) => error.into(),
+        Err(error) => error,
     };
     output::say(&format!("{}: {error}", program.display()));
     if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
 }
 
-/// Returns whether this process is in the foreground group of a terminal.
-pub(super) fn is_in_foreground() -> bool {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // After the name, the third field is the process group, and the sixth is the foreground group.
-    let fields = Vec::from_iter(stat.rsplit_once(") ").map_or("", |(_, fields)| fields).split(' '));
-    fields.get(5).is_some_and(|foreground| fields.get(2) == Some(foreground))
-}
-
 /// Returns the descendants of this process, parents first.
 fn descendants() -> Vec<Pid> {
-    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut parents: Vec<(Pid, Pid)> = processes
-        .filter_map(|entry| {
-            let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-            let stat = std::fs::read(entry.path().join("stat")).ok()?;
-            // The fields after the name, which may contain any character: the state, then the parent.
-            let parent =
-                String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?;
-            Some((pid, Pid::from_raw(parent)?))
-        })
-        .collect();
+    let mut parents = platform::parents();
     let (mut found, mut next) = (vec![process::getpid()], 0);
     while let Some(&ancestor) = found.get(next) {
         found.extend(parents.extract_if(.., |(_, parent)| *parent == ancestor).map(|(pid, _)| pid));

@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use odgm_transport::uptime;
+use odgm_transport::{platform, uptime};
 use rustix::process::{self, Pid, Signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -35,9 +35,8 @@ pub(in crate::commands) fn execute(locked: &LockedCommand) -> u8 {
 
 async fn guard(locked: &LockedCommand, pipe: i32) -> io::Result<u8> {
     let mut signals = Signals::new()?;
-    // The pipe is opened instead of inherited, so that the command does not get it.
-    let mut deadlines =
-        pipe::OpenOptions::new().open_receiver(format!("/proc/{}/fd/{pipe}", locked.parent))?;
+    // On Linux the pipe is opened instead of inherited, so that the command does not get it.
+    let mut deadlines = pipe::OpenOptions::new().open_receiver(platform::shared_path(locked.parent, pipe))?;
     if process::getppid() != Pid::from_raw(locked.parent.max(0)) {
         return Ok(LOST);
     }
@@ -45,7 +44,7 @@ async fn guard(locked: &LockedCommand, pipe: i32) -> io::Result<u8> {
     if uptime::now() >= deadline {
         return Ok(LOST);
     }
-    let mut child = Child::spawn(&mut child::step(None, &locked.command))?;
+    let mut child = Child::spawn(&mut child::step(None, &locked.command)?)?;
     // A signal to the whole group, such as that of Ctrl-Z, must not stop the guard. Only a group leader fails here.
     let _ = process::setsid();
     let lost = async {

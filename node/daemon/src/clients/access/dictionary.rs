@@ -1,35 +1,30 @@
-//! The file from which zenoh reads user names and passwords. It exists only in memory, so no password is
-//! written to disk or included in a copy of the data directory.
+//! The file from which zenoh reads user names and passwords. On Linux it exists only in memory, so no password is
+//! written to disk. It is never included in a copy of the data directory.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::AsRawFd;
+use std::io;
 
-use rustix::fs::MemfdFlags;
+use odgm_transport::platform::PrivateFile;
 
 use crate::config::Password;
 
 /// A user name and its password.
 pub(super) type Login = (String, Password);
 
-/// The in-memory file, which exists until this value is dropped.
+/// The file, which exists until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Dictionary {
-    file: File,
+    file: PrivateFile,
 }
 
 impl Dictionary {
     pub(super) fn new(logins: &[Login]) -> io::Result<Self> {
-        let mut file = File::from(rustix::fs::memfd_create("odgm-logins", MemfdFlags::CLOEXEC)?);
-        for (name, password) in logins {
-            writeln!(file, "{name}:{}", password.reveal())?;
-        }
-        Ok(Dictionary { file })
+        let lines = logins.iter().map(|(name, password)| format!("{name}:{}\n", password.reveal()));
+        Ok(Dictionary { file: PrivateFile::new(String::from_iter(lines).as_bytes())? })
     }
 
     /// Returns the path at which this process can read the file from its start.
     pub(super) fn path(&self) -> String {
-        format!("/proc/self/fd/{}", self.file.as_raw_fd())
+        self.file.path()
     }
 }
 
