@@ -37,6 +37,7 @@ pub(crate) struct RunningReplica {
     pub(crate) settings: watch::Sender<Settings>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) tracker: Arc<ChangeTracker>,
+    pub(crate) inbox: Arc<odgm_shard_server::shard::CaptureInbox>,
     /// The progress of its copy into new partitions.
     pub(crate) sending: Mutex<Option<Sending>>,
     pub(crate) stop: CancellationToken,

@@ -6,14 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use odgm_shard_protocol::object::{ObjectKey, Partition};
+use odgm_shard_protocol::object::Partition;
 use odgm_shard_protocol::protocol::ShardAddress;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::repartition::Repartition;
 use odgm_shard_server::repartition::Source;
-use odgm_shard_server::runtime::ntp64;
-use odgm_shard_server::state::{ChangeKind, Handoff, ObjectView};
-use odgm_storage::data::Direction;
+use odgm_shard_server::state::Handoff;
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::messages::{Reply, Request, ask, blocking};
@@ -27,9 +25,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay before a copy starts again.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// How far a copy searches the history for deletes. A new partition holds a captured sample for half as long.
-const RECENT_TIME: Duration = Duration::from_secs(60);
-const RECENT_CHANGES: usize = 1 << 16;
 
 struct Sender {
     repartitions: Arc<Repartitions>,
@@ -66,14 +61,12 @@ impl Sender {
         let (old, partitions) = (self.old.clone(), self.target.shards.len() as u32);
         let partitioner = self.running.object.partitioner();
         let formats = common_formats(&self.repartitions.member.records());
-        let captures_values = self.captures_values();
+        let inbox = self.running.inbox.clone();
         let mut source = blocking(move || {
-            let source = Source::new(state.clone(), tracker, &old, partitions, rand::random());
+            let source = Source::new(state, tracker, &old, partitions, rand::random());
             // The new partitions receive samples before the copy starts. They would store one whose key was deleted
             // in between, because the scan does not find that key.
-            if captures_values {
-                source.remove_stale(recently_deleted(&state.view())?)?;
-            }
+            source.remove_stale(inbox.recently_deleted())?;
             Ok(source.partitioned_by(partitioner).with_formats(formats))
         })
         .await?;
@@ -99,12 +92,6 @@ impl Sender {
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
         }
-    }
-
-    fn captures_values(&self) -> bool {
-        let records = self.repartitions.member.records();
-        let collection = records.collections.get(&self.old.collection);
-        collection.is_some_and(|it| it.record.capture.iter().any(|capture| capture.series.is_none()))
     }
 
     /// Returns the partition, and whether it had stored a handoff from this old partition before.
@@ -162,21 +149,6 @@ impl Sender {
     fn report(&self, update: impl FnOnce(&mut Sending)) {
         update(self.running.sending.lock().unpoisoned().get_or_insert_default());
     }
-}
-
-fn recently_deleted(view: &ObjectView) -> odgm_shard_server::Result<Vec<ObjectKey>> {
-    let history = view.history()?;
-    let changes = view.changes_reading(history.oldest, history.last, Direction::Backward, |_| false);
-    let (mut keys, mut newest) = (Vec::new(), 0);
-    for change in changes.take(RECENT_CHANGES) {
-        let change = change?;
-        newest = change.time.max(newest);
-        if newest - change.time > ntp64(RECENT_TIME) {
-            break;
-        }
-        keys.extend((change.kind == ChangeKind::Delete).then_some(change.key));
-    }
-    Ok(keys)
 }
 
 impl Drop for Sender {

@@ -185,6 +185,7 @@ pub(super) async fn start(
         settings,
         limits,
         tracker,
+        inbox: inbox.clone(),
         sending: Mutex::default(),
         stop: stop.clone(),
         tasks: Mutex::default(),

@@ -51,9 +51,10 @@ impl Coordinator {
             if let Observation::Overwritten { object, value } = observation
                 && read(&doors, &object).await? != value
             {
-                self.shared
-                    .record
-                    .violated(format!("a sample undid the command that set {object} to {value:?}"));
+                let history = doors.history(&object).await?;
+                self.shared.record.violated(format!(
+                    "a sample undid the command that set {object} to {value:?}: {history:?}"
+                ));
             }
         }
         Ok(())

@@ -17,6 +17,8 @@ use crate::state::Step;
 const MAX_KEYS: usize = 1 << 18;
 /// The delay of a sample that equals a change other than the last one. If it is only late, the next sample follows.
 const DOUBT: Duration = Duration::from_secs(1);
+/// A backlog that remembers anything is swept every second, so a longer gap between its uses is a pause of the process.
+const LONGEST_GAP: Duration = Duration::from_secs(2);
 /// When the keys of a page are due, and then the samples that a command waits for: before all others.
 const PAGED: Duration = Duration::ZERO;
 const URGENT: Duration = Duration::from_nanos(1);
@@ -40,8 +42,12 @@ pub(super) struct Backlog {
     samples: Samples,
     keys: BTreeMap<ObjectKey, KeyState>,
     wildcards: VecDeque<(Number, Wildcard)>,
+    /// The sample with wildcards that another replica last worked on, and when. It and the later ones are still needed.
+    paged: (Number, Duration),
     /// An upper bound on the number of fingerprints that the keys remember.
     early: usize,
+    /// The latest time that the backlog was given.
+    used: Duration,
     /// The last argument of [`Backlog::skip`].
     skipped: Option<Duration>,
 }
@@ -185,6 +191,7 @@ impl Backlog {
 
     /// Holds a sample, unless its change was already applied. Samples must be added in the order of arrival.
     pub(super) fn add(&mut self, sample: HeldSample) {
+        self.skip_pause(sample.arrival.uptime);
         let (now, samples) = (sample.arrival.uptime.max(URGENT), &mut self.samples);
         let state = self.keys.entry(sample.key.clone()).or_default();
         let mut due =
@@ -316,6 +323,29 @@ impl Backlog {
         }
     }
 
+    /// Gives up the samples that have been in doubt for their whole delay. Call it while another replica serves, which
+    /// would have stored a new sample by then. So they were late, and the samples after them were lost.
+    pub(super) fn drop_doubted(&mut self, now: Duration) {
+        for state in self.keys.values_mut() {
+            let is_due = self.samples.due(state.doubted).is_some_and(|due| due <= now);
+            if is_due && self.samples.get(state.doubted).is_some_and(|sample| sample.due_by() <= now) {
+                state.held.retain(|number| *number != state.doubted);
+                self.samples.remove(state.doubted);
+            }
+        }
+    }
+
+    /// Lets the changes wait for their samples beyond a pause of this process, in which those stayed in its sockets.
+    fn skip_pause(&mut self, now: Duration) {
+        let gap = now.saturating_sub(self.used);
+        self.used = self.used.max(now);
+        if gap > LONGEST_GAP {
+            self.keys
+                .values_mut()
+                .for_each(|state| state.early_until = state.early_until.saturating_add(gap));
+        }
+    }
+
     /// Forgets what is too old. Returns the number of samples that were given up, `hold` after they were due.
     pub(super) fn sweep(&mut self, now: Duration, hold: Duration) -> usize {
         self.retain(now, |_, due| now.saturating_sub(due) < hold)
@@ -324,8 +354,15 @@ impl Backlog {
     /// Keeps the samples in flight, and those that `keeps` accepts by when they arrived and were due. Returns the
     /// number of the others.
     fn retain(&mut self, now: Duration, keeps: impl Fn(Duration, Duration) -> bool) -> usize {
+        self.skip_pause(now);
         let before = self.len();
-        self.wildcards.retain(|(_, wildcard)| keeps(wildcard.arrival.uptime, wildcard.arrival.uptime));
+        let (first_needed, paged) = self.paged;
+        self.wildcards.retain(|(number, Wildcard { arrival, .. })| {
+            keeps(
+                arrival.uptime,
+                if *number >= first_needed { arrival.uptime.max(paged) } else { arrival.uptime },
+            )
+        });
         let (first_wildcard, Samples { all, waiting, .. }) = (self.first_wildcard(), &mut self.samples);
         all.retain(|number, (due, sample)| {
             keeps(sample.arrival.uptime, sample.due_by()) || !waiting.remove(&(*due, *number))

@@ -1,16 +1,20 @@
-//! The plain deletes whose earlier keys another partition may not have deleted yet.
+//! Recent deletes that concern other partitions.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::{KeyExpr, intersects, keyexpr};
 
 use super::sample::{Arrival, HOLD};
+use crate::state::{Change, ChangeKind};
 
 const MAX_DELETES: usize = 256;
+const MAX_DELETED_KEYS: usize = 1 << 16;
 
+/// The plain deletes whose earlier keys another partition may not have deleted yet.
 #[derive(Debug, Default)]
 pub(super) struct RecentDeletes(Mutex<VecDeque<(KeyExpr<'static>, Arrival)>>);
 
@@ -27,5 +31,27 @@ impl RecentDeletes {
         deletes
             .iter()
             .any(|(names, at)| now < at.uptime + HOLD && written <= at.wall && intersects(names, name))
+    }
+}
+
+/// The keys that this replica has deleted, each with the uptime, for as long as a new partition may hold their samples.
+#[derive(Debug, Default)]
+pub(super) struct DeletedKeys(Mutex<VecDeque<(ObjectKey, Duration)>>);
+
+impl DeletedKeys {
+    pub(super) fn apply(&self, changes: &[Change], now: Duration) {
+        let mut keys = self.0.lock().unpoisoned();
+        keys.extend(
+            changes.iter().filter(|it| it.kind == ChangeKind::Delete).map(|it| (it.key.clone(), now)),
+        );
+        let expired = keys.partition_point(|(_, deleted)| *deleted + 2 * HOLD < now);
+        let surplus = keys.len().saturating_sub(MAX_DELETED_KEYS);
+        if keys.drain(..expired.max(surplus)).len() > 0 && keys.is_empty() {
+            keys.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<ObjectKey> {
+        self.0.lock().unpoisoned().iter().map(|(key, _)| key.clone()).collect()
     }
 }

@@ -15,7 +15,7 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
-use super::deletes::RecentDeletes;
+use super::deletes::{DeletedKeys, RecentDeletes};
 use super::earlier_names::Earlier;
 use super::probes::Probes;
 use super::publishers::Publishers;
@@ -110,6 +110,7 @@ pub struct CaptureInbox {
     pub(super) withdrawn: Withdrawn,
     pub(super) probes: Probes,
     pub(super) deletes: RecentDeletes,
+    deleted: DeletedKeys,
     publishers: Mutex<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
@@ -131,6 +132,7 @@ impl CaptureInbox {
             withdrawn: Withdrawn::default(),
             probes: Probes::default(),
             deletes: RecentDeletes::default(),
+            deleted: DeletedKeys::default(),
             publishers: Mutex::default(),
             budgets,
             now,
@@ -148,6 +150,11 @@ impl CaptureInbox {
             inbox.offer_changes(&changes);
             next(changes);
         })
+    }
+
+    /// Returns the keys that were deleted so recently that another replica may still hold an earlier sample.
+    pub fn recently_deleted(&self) -> Vec<ObjectKey> {
+        self.deleted.all()
     }
 
     /// Connects the inbox to a running replica, or disconnects it.
@@ -393,6 +400,9 @@ impl CaptureInbox {
             entry: key.entry.clone().filter(|_| !is_series),
         };
         self.withdrawn.apply(changes, held_key);
+        if !is_series {
+            self.deleted.apply(changes, now);
+        }
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
         let (replay, mut received) = (self.replay(), self.lock());
         if is_marked {
@@ -422,10 +432,13 @@ impl CaptureInbox {
             self.overflowed.store(0, Ordering::Relaxed);
             self.filled.notify_one();
         }
+        if let Some(part) = recent.iter().rfind(|change| change.origin == Origin::Wildcard) {
+            received.backlog.note_page(&part.key, fingerprint(value_of(part)), now);
+        }
         received.committed = changes.iter().map(|change| change.time).fold(received.committed, u64::max);
         let is_wall_ahead = replay.has_caught_up && wall.saturating_sub(replay.log_time) > ntp64(CLOCK_AHEAD);
         for change in recent {
-            let value = if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None };
+            let value = value_of(change);
             let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
             let age = Duration::from_micros(unix_us(replay.log_time.saturating_sub(change.time)));
             let applied = AppliedChange {
@@ -448,6 +461,10 @@ impl CaptureInbox {
             received.backlog.confirm(applied, now);
         }
     }
+}
+
+fn value_of(change: &Change) -> Option<&Value> {
+    if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None }
 }
 
 fn weight(value: Option<&Value>) -> usize {

@@ -9,7 +9,7 @@ use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
-use odgm_shard_protocol::object::Value;
+use odgm_shard_protocol::object::{NodeId, Value};
 use odgm_shard_protocol::protocol::Plane;
 use odgm_transport::Session;
 use odgm_transport::session::QueryHandler;
@@ -22,7 +22,7 @@ use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writin
 use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, last_changes};
 use crate::cluster::capture::Capture;
-use crate::replication::{MaintainedBy, Role};
+use crate::replication::{MaintainedBy, Role, ShardStatus};
 use crate::runtime::Runtime;
 use crate::shard::budget::mode_changed;
 use crate::shard::declarations::CapturedKeys;
@@ -85,6 +85,8 @@ pub(in crate::shard) async fn run<R: Runtime>(
             reads: FuturesUnordered::new(),
             last_stored: None,
             last_served: None,
+            leader: None,
+            reelected: None,
         };
         join(Box::pin(task.run()), recovery).await;
         inbox.publishers().set_serving(false, R::uptime());
@@ -106,6 +108,10 @@ struct CaptureTask<R: Runtime> {
     last_stored: Option<Duration>,
     /// When this replica last stopped serving.
     last_served: Option<Duration>,
+    /// The last node that was seen serving, and its term.
+    leader: Option<(NodeId, u64)>,
+    /// When that node was seen to have succeeded itself, as after a restart in which it missed samples.
+    reelected: Option<Duration>,
 }
 
 impl<R: Runtime> CaptureTask<R> {
@@ -122,6 +128,7 @@ impl<R: Runtime> CaptureTask<R> {
             self.declare(captures.borrow_and_update().clone());
             let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
+            self.note_leader(now);
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
             if is_sweep {
                 next_sweep = now + SWEEP_INTERVAL;
@@ -260,8 +267,19 @@ impl<R: Runtime> CaptureTask<R> {
         self.last_stored = Some(R::uptime());
     }
 
-    /// A follower's samples also expire if the serving replica dropped them, which that replica has counted.
+    fn note_leader(&mut self, now: Duration) {
+        let ShardStatus { serving, term, .. } = *self.handler.status.borrow();
+        if let Some(node) = serving
+            && self.leader.replace((node, term)).is_some_and(|before| before.0 == node && before.1 < term)
+        {
+            self.reelected = Some(now);
+        }
+    }
+
+    /// A follower's samples also expire if the serving replica dropped them, which that replica has counted. It cannot
+    /// have counted those that it missed while it restarted.
     fn sweep(&mut self, role: Role, mode: Mode, now: Duration) {
+        let were_missed = self.reelected.is_some_and(|at| now < at + FOLLOWER_HOLD + 2 * SWEEP_INTERVAL);
         let hold = match role {
             Role::Following if mode == Mode::Open => FOLLOWER_HOLD,
             // A backlog that is being written is only long, not stuck.
@@ -270,9 +288,14 @@ impl<R: Runtime> CaptureTask<R> {
             }
             _ => HOLD,
         };
+        if hold == FOLLOWER_HOLD && self.inbox.marks_samples() {
+            self.inbox.lock().backlog.drop_doubted(now);
+        }
         let expired = self.inbox.lock().backlog.sweep(now, hold);
-        if role != Role::Following {
+        if role != Role::Following || (were_missed && mode == Mode::Open) {
             DropReason::Unavailable.count(&self.inbox.counts, expired);
+        }
+        if role != Role::Following {
             self.inbox.count_overflowed();
         }
     }

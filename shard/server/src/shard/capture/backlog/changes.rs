@@ -40,6 +40,7 @@ impl KeyState {
 impl Backlog {
     /// Releases the samples that a change confirms or supersedes.
     pub(in crate::shard::capture) fn confirm(&mut self, change: AppliedChange, now: Duration) {
+        self.skip_pause(now);
         if change.origin == Origin::Wildcard {
             if let Some(state) = self.keys.get_mut(&change.key) {
                 state.changed = change.time;

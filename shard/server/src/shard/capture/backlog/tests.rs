@@ -90,3 +90,80 @@ fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
     }
     assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, sample)| sample.time)), [10, 30]);
 }
+
+#[test]
+fn a_wildcard_is_held_for_as_long_as_another_replica_stores_its_parts() {
+    let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
+    let (mut backlog, budget, hold) = (Backlog::default(), Budget::new(8), Duration::from_secs(10));
+    for keys in ["fleet/done/*", "fleet/running/*", "fleet/waiting/*"] {
+        let wildcard = Wildcard {
+            capture: capture.clone(),
+            keys: keys.try_into().unwrap(),
+            earlier: None,
+            value: None,
+            fingerprint: fingerprint(None),
+            arrival: ARRIVAL,
+            until: None,
+            after: None,
+            _reservation: Arc::new(budget.reserve(1).unwrap()),
+        };
+        backlog.add_wildcard(wildcard, true);
+    }
+    backlog.note_page(&capture.stored_key("fleet/running/door").unwrap(), fingerprint(None), hold);
+    assert_eq!((backlog.sweep(hold + hold / 2, hold), backlog.len()), (1, 2));
+    assert_eq!(backlog.sweep(2 * hold, hold), 2);
+}
+
+/// A follower that has applied the changes of samples before it received them, each followed by a command.
+struct Ahead {
+    capture: Capture,
+    backlog: Backlog,
+}
+
+impl Ahead {
+    fn by(samples: u64) -> Self {
+        let (capture, mut backlog) =
+            (Capture::new(&CaptureSpec::new("fleet/**")).unwrap(), Backlog::default());
+        let open = Some(fingerprint(Some(&value("open"))));
+        for (fingerprint, origin) in
+            (0..samples).flat_map(|_| [(open, Origin::Sample), (None, Origin::Command)])
+        {
+            let key = capture.stored_key("fleet/door").unwrap();
+            let change =
+                AppliedChange { key, fingerprint, origin, is_delete: false, time: 1, committed_by: None };
+            backlog.confirm(change, ARRIVAL.uptime);
+        }
+        Ahead { capture, backlog }
+    }
+
+    /// Returns the number of held samples.
+    fn receive(&mut self, seconds: u64) -> usize {
+        let (key, uptime) = (self.capture.stored_key("fleet/door").unwrap(), Duration::from_secs(seconds));
+        self.backlog.add(HeldSample::new(
+            &self.capture,
+            key,
+            Some(value("open")),
+            Arrival { uptime, wall: 2 },
+        ));
+        self.backlog.len()
+    }
+}
+
+#[test]
+fn a_late_sample_whose_successor_was_lost_is_given_up_while_another_replica_serves() {
+    let mut follower = Ahead::by(2);
+    assert_eq!(follower.receive(2), 1);
+    follower.backlog.drop_doubted(Duration::from_secs(2) + DOUBT / 2);
+    assert_eq!(follower.backlog.len(), 1);
+    follower.backlog.drop_doubted(Duration::from_secs(2) + DOUBT);
+    assert_eq!(follower.backlog.len(), 0);
+    assert!(follower.backlog.held_keys().0.is_empty());
+}
+
+#[test]
+fn a_change_waits_for_its_sample_through_a_pause_but_not_for_ever() {
+    let (mut paused, mut running) = (Ahead::by(1), Ahead::by(1));
+    paused.backlog.sweep(Duration::from_secs(12), Duration::MAX);
+    (2..=12).for_each(|second| _ = running.backlog.sweep(Duration::from_secs(second), Duration::MAX));
+    assert_eq!((paused.receive(12), running.receive(12)), (0, 1));
+}

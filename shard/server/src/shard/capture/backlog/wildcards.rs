@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ObjectKey;
+
 use super::{Backlog, KeyState, Number, PAGED, URGENT};
 use crate::shard::capture::sample::HeldSample;
 use crate::shard::capture::wildcard::{Page, Wildcard};
@@ -45,6 +47,14 @@ impl Backlog {
     pub(in crate::shard::capture) fn limit_wildcards(&mut self, time: u64) {
         for (_, wildcard) in &mut self.wildcards {
             wildcard.until = Some(wildcard.until.map_or(time, |until| until.min(time)));
+        }
+    }
+
+    /// Notes that another replica has stored this part of a sample with wildcards, so that it is held to its end.
+    pub(in crate::shard::capture) fn note_page(&mut self, key: &ObjectKey, fingerprint: u64, now: Duration) {
+        let is_origin = |wildcard: &Wildcard| wildcard.fingerprint == fingerprint && wildcard.matches(key);
+        if let Some((number, _)) = self.wildcards.iter().rev().find(|(_, wildcard)| is_origin(wildcard)) {
+            self.paged = (*number, now);
         }
     }
 
