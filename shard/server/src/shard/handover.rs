@@ -101,6 +101,11 @@ impl<T> Handover<T> {
         matches!(self.step, Step::Standby { .. })
     }
 
+    /// Returns whether a request that is dropped now may be a new one, which no other replica has received.
+    pub(super) fn drops_in_doubt(&self) -> bool {
+        matches!(self.step, Step::Idle | Step::Draining { serves: true, .. })
+    }
+
     /// Returns whether the reads that arrive now are left to the other replica.
     pub(super) fn leaves_reads(&self) -> bool {
         matches!(self.step, Step::Closed { .. } | Step::Draining { serves: false, .. })
@@ -236,6 +241,7 @@ mod tests {
         // The late copy of a served request, and then a new request with the same content.
         successor.observe(8, true, STANDBY);
         assert_eq!([2, 2].map(|content| put(&mut successor, content)), [Verdict::Drop(2), Verdict::Serve(2)]);
+        assert!(successor.drops_in_doubt() && !leader.drops_in_doubt());
     }
 
     #[test]
@@ -248,6 +254,7 @@ mod tests {
         assert_eq!((put(&mut leader, 1), read(&mut leader)), (Verdict::Drop(1), Verdict::Drop(0)));
         leader.observe(9, true, REMEMBER);
         assert_eq!((put(&mut leader, 1), read(&mut leader)), (Verdict::Drop(1), Verdict::Serve(0)));
+        assert!(leader.drops_in_doubt());
         assert!(!leader.record() && !leader.stand_by(9, REMEMBER));
         leader.observe(9, true, leader.deadline().unwrap());
         assert_eq!(put(&mut leader, 1), Verdict::Serve(1));

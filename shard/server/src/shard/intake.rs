@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use odgm_shard_protocol::protocol::{DataQuery, Plane, ReplyEncoder, batch};
+use odgm_shard_protocol::protocol::{Code, DataQuery, Plane, Refusal, ReplyEncoder, batch};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Query, Sample};
 use tokio::sync::mpsc::error::TrySendError;
@@ -149,9 +149,16 @@ impl Intake {
         if !is_shared {
             return self.enqueue(request);
         }
-        if let Verdict::Serve(request) = handover.receive(request, |request| self.identify(&request.incoming))
-        {
-            self.enqueue(request);
+        match handover.receive(request, |request| self.identify(&request.incoming)) {
+            Verdict::Serve(request) => self.enqueue(request),
+            // The sender of a query notices that it has no reply, but that of a plain put cannot.
+            Verdict::Drop(QueuedRequest { incoming: Incoming::Sample(_), .. })
+                if handover.drops_in_doubt() =>
+            {
+                self.metrics
+                    .sample_refused(&Refusal::new(Code::Unavailable, "another replica may have run it"));
+            }
+            Verdict::Held | Verdict::Drop(_) => {}
         }
     }
 
