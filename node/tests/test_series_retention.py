@@ -34,6 +34,12 @@ def test_the_current_retention_applies_to_the_samples_of_every_writer(
     until(lambda: values(series) == [2])
     assert [it.expires and it.expires.timestamp() for it in series.list("r7/*")] == [now + 3600]
 
+    with node.command("put", f"{name}/r7/{30 << 32:016x}", "3") as put:
+        assert "nothing was stored" in put.communicate()[1]
+    (tmp_path / "update").write_text(json.dumps({"capture": []}))
+    with node.command("collection", "update", name, "--file", str(tmp_path / "update")) as update:
+        assert f"the samples of {name}/* no longer expire" in update.communicate()[1]
+
 
 def test_a_full_series_drops_its_oldest_samples(node: Node, grid: odgm.Grid, name: str) -> None:
     limited = "--series", "1d", "--partitions", "1", "--drop-oldest-at", "10KiB"

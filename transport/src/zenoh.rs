@@ -67,9 +67,10 @@ use crate::{Error, KeyExpr, Result, splicing, wire};
 const ALONE: usize = 2;
 
 /// Directives for a log filter. zenoh's routing for peers logs an error whenever one withdraws a declaration that access
-/// control has denied, as each ROS node does many times.
+/// control has denied, as each ROS node does many times. So does its routing for clients, for a withdrawn interest.
 pub const LOG_FILTER: &str = "zenoh::net::routing::hat::peer::token=off,zenoh::net::routing::hat::peer::queries=off,\
-     zenoh::net::routing::hat::peer::pubsub=off,zenoh::net::routing::hat::peer::interests=off";
+     zenoh::net::routing::hat::peer::pubsub=off,zenoh::net::routing::hat::peer::interests=off,\
+     zenoh::net::routing::hat::broker::interests=off";
 
 /// Number of replies delivered together to a caller that expects many.
 const GROUP: usize = 64;

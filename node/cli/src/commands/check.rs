@@ -103,6 +103,11 @@ fn print(reports: &[Report]) -> std::io::Result<()> {
             output::line(format!("{}: {finding}", report.shard))?;
         }
     }
+    if reports.iter().any(|report| report.result == ShardResult::Consistent && report.revision.is_none()) {
+        output::line(
+            "mst and eventual shards are compared by versions; `odgm doctor` also reads their values",
+        )?;
+    }
     let count =
         |results: &[ShardResult]| reports.iter().filter(|report| results.contains(&report.result)).count();
     let counts = [

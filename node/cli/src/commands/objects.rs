@@ -104,7 +104,13 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
     {
         check_size(bytes, refused.facts.get("limit").and_then(Value::as_u64).unwrap_or(u64::MAX))?;
     }
-    acknowledged(format, &done?)
+    let done = done?;
+    if done.revision == 0 {
+        output::say(
+            "warning: nothing was stored, because the time of the sample is outside the retention or in the future",
+        );
+    }
+    acknowledged(format, &done)
 }
 
 pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {

@@ -25,6 +25,11 @@ pub(super) async fn run(
     let before = client.admin(&path, None, &[], None).await?;
     let mut described =
         client.admin(&path, Some("repartition"), &[("to", &partitions.to_string())], None).await?;
+    if before["partitions"] != partitions && before["events"]["enabled"] != false {
+        output::say(&format!(
+            "warning: when the repartition ends, --at and `odgm undo` no longer reach the earlier states of {name}"
+        ));
+    }
     let bar = progress::bar("repartitioning", Some(0), Unit::Items);
     let (mut answered, mut advanced, mut told) = (Instant::now(), Instant::now(), None);
     while described["repartition"]["partitions"] == partitions {

@@ -1,4 +1,4 @@
-//! Says how many samples a new retention deletes, before `odgm collection update` sets it.
+//! Says what `odgm collection update` is about to do to the samples of a series.
 
 use std::time::SystemTime;
 
@@ -22,7 +22,15 @@ struct Update {
 pub(super) async fn announce(client: &GridClient, name: &CollectionName, update: &[u8]) {
     let Ok(Update { capture: wanted }) = serde_json::from_slice(update) else { return };
     let Ok(before) = client.captures(name).await else { return };
-    let mut changed = capture::resolve(&wanted, &before).unwrap_or_default();
+    let Ok(mut changed) = capture::resolve(&wanted, &before) else { return };
+    for old in
+        before.iter().filter(|old| old.series.is_some() && changed.iter().all(|new| new.keys != old.keys))
+    {
+        output::say(&format!(
+            "warning: the samples of {} no longer expire, unless another capture matches them; `odgm delete` removes them",
+            old.keys
+        ));
+    }
     changed.retain(|new| before.iter().any(|old| old.keys == new.keys && old.series != new.series));
     if changed.is_empty() {
         return;

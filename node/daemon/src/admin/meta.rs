@@ -8,6 +8,7 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord};
+use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
 use odgm_transport::{KeyExpr, Session};
@@ -108,7 +109,13 @@ fn answer(member: &Member, volume: &VolumeGuard, prefix: &str, query: Query) {
         known.and_then(|(name, collection)| sample(member, &node, &map, prefix, name, &collection.record));
     match found {
         Some(sample) => query.respond(Ok(sample)),
-        None => refuse(query, missing_collection(&map, &member.config.collections, &asked)),
+        None => {
+            let mut refusal = missing_collection(&map, &member.config.collections, &asked);
+            if member.system().is_some_and(|system| system.raft.status().borrow().serving.is_none()) {
+                refusal.message += " on this node, which is cut off from the majority and may have missed it";
+            }
+            refuse(query, refusal);
+        }
     }
 }
 

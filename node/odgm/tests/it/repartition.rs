@@ -104,7 +104,12 @@ async fn request_ids_conditions_locks_claims_lists_and_caches_carry_over() {
     for partitions in ["7", "1"] {
         node.done(&["collection", "repartition", "default", partitions]);
     }
-    node.done(&["collection", "repartition", "jobs", "1"]);
+    let repartitioned = node.run(&["collection", "repartition", "jobs", "1"]);
+    let warning = odgm_harness::stderr(&repartitioned);
+    assert!(
+        repartitioned.status.success() && warning.contains("earlier states of jobs"),
+        "{repartitioned:?}"
+    );
 
     let repeated = client.increment(&name, &key("counter"), 5, Some("once")).await.unwrap();
     assert_eq!((repeated.revision, &repeated.value[..]), (first.revision, &b"5"[..]));

@@ -6,7 +6,7 @@
 //! only one link, the next connection joins the old transport at one end and creates a new one at the other.
 //! The two ends then map the same id to different keys, and a request for one key reaches the queryable of
 //! another. Observed with zenoh 1.10.2 after nodes stalled for longer than the lease, and after network
-//! partitions (docs/reference/known-issues.md).
+//! partitions (docs/internals/behavior/network.md).
 //!
 //! Upstream cause (zenoh issue 2806): `init_existing_transport_unicast` (zenoh-transport, unicast/manager.rs) adds
 //! a link to the transport that has the peer's id, without checking that the peer still has that transport.

@@ -125,4 +125,12 @@ async fn a_get_lacks_no_partition_during_transfers_and_names_one_that_nobody_ser
         answers.samples.is_empty() && answers.errors.iter().any(|error| error["code"] == "UNAVAILABLE")
     })
     .await;
+    eventually("the node says that it may have missed a collection", async || {
+        let answers = ask(&client, "odgm/@meta/later", None).await;
+        answers
+            .errors
+            .iter()
+            .any(|error| error["code"] == "NO_COLLECTION" && error.to_string().contains("cut off"))
+    })
+    .await;
 }
