@@ -35,7 +35,8 @@ if subprocess.run(["git", "-C", PACKAGE, "cat-file", "-e", "13a93ad"], capture_o
 # These files start first, so that no worker begins a long file when the others are about to finish.
 LONGEST_FILES = [
     "power_cuts", "console", "cpp", "ros", "web", "monitoring", "packages", "workers", "agreement", "fleet_torture",
-    "idle_robot", "sync_in_the_field", "telemetry", "applications", "interface", "files", "sync", "ros_messages", "fleet", "documents",
+    "idle_robot", "demo", "sync_in_the_field", "telemetry", "applications", "interface", "files", "sync",
+    "ros_messages", "fleet", "documents",
 ]
 # The tests spend more time waiting than computing.
 WORKERS_PER_CORE = 3

@@ -135,12 +135,17 @@ def test_a_series_is_drawn(page: Page, nodes: list[Node], grid: odgm.Grid) -> No
     now = int(time.time())
     series.put_many({f"t1/{(now - 600 * age) << 32:016x}": {"level": age, MARKUP: -age} for age in range(101)})
     page.goto(f"{nodes[0].url}/#/browse?collection=levels")
+    expect(page.get_by_role("row", name="tank/t1")).to_contain_text(re.compile(r'"level": ?0,'))
     page.get_by_role("link", name="tank/t1").click()
     expect(page.locator(".legend li")).to_have_text(["mean 50", "min 0", "max 100"])
     expect(page.get_by_role("img", name="/level over time")).to_be_visible()
     page.get_by_label("Number").select_option(index=1)
     page.get_by_label("Last").select_option("hour")
     expect(page.locator(".legend li")).to_have_text(["mean -2.5", "min -5", "max 0"])
+    for key, ages, fitting in ("young", [400, 0], "10 minutes"), ("older", [4000], "3 hours"):
+        series.put_many({f"{key}/{(now - age) << 32:016x}": age for age in ages})
+        page.goto(f"{nodes[0].url}/#/object?collection=levels&key={key}")
+        expect(page.get_by_label("Last")).to_have_value(fitting)
     grid.delete_collection("levels")
 
 

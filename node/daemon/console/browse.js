@@ -6,6 +6,7 @@ import { describeFile } from "./file.js";
 import { bytes, count, counted, preview, timestamp } from "./format.js";
 import { ordered, PAGE, total } from "./listing.js";
 import { keyOf, nameOf } from "./names.js";
+import { newestSample } from "./series.js";
 
 const HEADINGS = ["Key", "Value", "#Size", "#Partition", "#Revision"];
 /** The newest changes that are searched for deleted keys: in one partition, and in all together. */
@@ -105,7 +106,14 @@ export async function keyTable(context, label, search) {
 }
 
 /** @type {(context: import("./app.js").Context, record: any) => import("./dom.js").Child[]} */
-function cells({ captures }, record) {
+function cells(context, record) {
+  const { captures } = context;
   const [value, size] = record.encoding === "odgm/file" ? ["file", describeFile({ text: record.value }).size] : [preview(record), bytes(record.size)];
-  return [link(captures, record), h("code", { class: "preview" }, value), size, record.partition, record.revision];
+  const shown = h("code", { class: "preview" }, value);
+  if (record.value === null && captures?.some(({ series }) => series)) {
+    fill(shown, "…");
+    const show = (sample) => fill(shown, sample ? preview(sample) : value);
+    newestSample(context, keyOf(record)).then(show, (error) => fill(shown, error.message));
+  }
+  return [link(captures, record), shown, size, record.partition, record.revision];
 }

@@ -5,10 +5,12 @@ import { count, counted, duration } from "./format.js";
 import { capturesOf, ownName, ownStart } from "./names.js";
 import { hiddenNote, note, section } from "./report.js";
 
-const TONES = { connected: "good", silent: "warn" };
+const TONES = { connected: "good", overdue: "warn", silent: "warn" };
 const HEADINGS = ["Robot", "Objects", "Kind", "Status", "#Last contact", "#Lag at most", "#Clock error", "#Refused", "#Conflicts"];
 /** The table is drawn every second, so its size is limited. */
 const MAX_ROWS = 1000;
+/** A robot reports at least every 30 s. The node calls it silent only after three missed reports. */
+const OVERDUE_MS = 35_000;
 
 /** @type {(cluster: any, report: any) => any[]} */
 export const fleet = (cluster, { robots }) => [
@@ -38,11 +40,12 @@ function list(cluster, robots) {
 function cells(captures, sync) {
   const line = (text) => h("small", { class: "line" }, text);
   const error = sync.clock_error_ms;
+  const state = sync.state === "connected" && sync.last_contact_ms > OVERDUE_MS ? "overdue" : sync.state;
   return [
     [h("b", {}, sync.name), line(sync.id.slice(0, 8))],
     `${sync.collection}${sync.objects ? `/${ownStart(captures, sync.objects)}…` : ""}`,
     [`${sync.kind}, ${sync.direction}`, line(sync.version)],
-    [badge(sync.state, TONES[sync.state] ?? ""), line(sync.problem), sync.refused_keys.length > 0 && line(`refused: ${sync.refused_keys.map((key) => ownName(captures, key)).join(", ")}`)],
+    [badge(state, TONES[state] ?? ""), line(sync.problem), sync.refused_keys.length > 0 && line(`refused: ${sync.refused_keys.map((key) => ownName(captures, key)).join(", ")}`)],
     `${duration(sync.last_contact_ms)} ago`,
     sync.lag_ms === null ? "unknown" : duration(sync.lag_ms),
     Math.abs(error) < 1000 ? "0 s" : `${duration(Math.abs(error))} ${error < 0 ? "behind" : "ahead"}`,

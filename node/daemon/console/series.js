@@ -3,10 +3,22 @@
 import { records as readRecords, request, url } from "./api.js";
 import { plot } from "./chart.js";
 import { empty, failure, field, fill, h, table } from "./dom.js";
-import { counted, isJson, preview, timestamp } from "./format.js";
+import { counted, isJson, PREVIEW_BYTES, preview, timestamp } from "./format.js";
 
 /** The ranges to choose from, in seconds. */
-const RANGES = { "10 minutes": 600, hour: 3600, day: 86400, week: 604800, "30 days": 2592000, year: 31536000 };
+const RANGES = {
+  minute: 60,
+  "3 minutes": 180,
+  "10 minutes": 600,
+  "30 minutes": 1800,
+  hour: 3600,
+  "3 hours": 10800,
+  "8 hours": 28800,
+  day: 86400,
+  week: 604800,
+  "30 days": 2592000,
+  year: 31536000,
+};
 const [POINTS, SHOWN_SAMPLES, MAX_DEPTH, MAX_FIELDS] = [300, 10, 6, 100];
 /** A line is interrupted where samples are this many times further apart than usual. */
 const GAP = 3;
@@ -36,14 +48,33 @@ function pointers(value, depth = 0) {
 
 /** @type {(context: Context, key: string, seconds: number, intervals: number, of?: string) => Promise<any[]>} */
 function read({ session, collection, signal }, key, seconds, intervals, of) {
-  const path = url([session.root, collection, "*", key], { _time: `[now(-${seconds}s)..]`, step: `${seconds / intervals}s` });
+  const path = url([session.root, collection, "*", key], { _time: `[now(-${seconds}s)..]`, step: `${(1000 * seconds) / intervals}ms` });
   return readRecords(of === undefined ? path : `${path}&of=${encodeURIComponent(of)}`, signal);
 }
 
+/** @type {(context: Context, key: string, parameters: object) => Promise<any | undefined>} */
+async function oneSample({ session, collection, signal }, key, parameters) {
+  return (await readRecords(url([session.root, collection, "*", key], { _time: "[..]", ...parameters }), signal))[0];
+}
+
+/** @type {(context: Context, key: string) => Promise<any | undefined>} */
+const oldestSample = (context, key) => oneSample(context, key, { keys: 1, limit: 1 });
+
+/** @type {(context: Context, key: string) => Promise<any | undefined>} */
+export const newestSample = (context, key) => oneSample(context, key, { last: 1, preview: PREVIEW_BYTES });
+
 /** @type {(context: Context, key: string) => Promise<boolean>} */
-export async function hasSamples({ session, collection, signal }, key) {
-  const path = url([session.root, collection, "*", key], { _time: "[..]", keys: 1, limit: 1 });
-  return (await readRecords(path, signal)).length > 0;
+export const hasSamples = async (context, key) => (await oldestSample(context, key)) !== undefined;
+
+/**
+ * Returns the shortest range with all samples. It exceeds a day only to reach the newest one.
+ * @type {(context: Context, key: string) => Promise<string>}
+ */
+async function fittingRange(context, key) {
+  const [now, ...ends] = await Promise.all([nodeTime(context), oldestSample(context, key), newestSample(context, key)]);
+  const [oldest, newest] = ends.map((sample) => (now - Date.parse(sample?.time)) / 1000);
+  const wanted = Math.max(Math.min(oldest, RANGES.day), newest);
+  return Object.keys(RANGES).find((name) => RANGES[name] >= wanted) ?? "day";
 }
 
 /** @type {(records: any[], title: string, start: number, end: number) => import("./dom.js").Child} */
@@ -99,6 +130,13 @@ export function series(context, key) {
     const shown = await content(RANGES[range.value], number.value, { ...context, signal }).catch(failure);
     if (!signal.aborted) fill(place, shown);
   };
-  show();
+  fill(place, empty("Loading…"));
+  const begin = (name) => {
+    // The user may have chosen a range meanwhile.
+    if (loading) return;
+    range.value = name;
+    show();
+  };
+  fittingRange(context, key).then(begin, () => begin("day"));
   return [h("div", { class: "controls" }, field("Last", range), field("Number", number)), place];
 }

@@ -202,7 +202,7 @@ fn period(text: &str) -> Result<Duration, String> {
 pub enum Command {
     /// Run a node. Without a configuration: one node, data in ./odgm-data, collection "default".
     Start(Start),
-    /// Run three temporary nodes with a simulated fleet of robots, until Ctrl-C.
+    /// Run three temporary nodes with a simulated fleet, one of whose robots goes offline, until Ctrl-C.
     Demo,
     /// Print the value of a key.
     Get(Get),
@@ -214,7 +214,7 @@ pub enum Command {
     Delete(Delete),
     /// Add to a decimal integer and print the new value. A missing key counts as 0.
     Increment(Increment),
-    /// Set a new time to live.
+    /// Set a new TTL.
     Touch(Touch),
     /// Change fields of a JSON value atomically, by a merge patch (RFC 7396).
     Merge(Merge),

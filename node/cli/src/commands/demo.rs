@@ -1,7 +1,9 @@
-//! `odgm demo`: three temporary nodes and a simulated fleet, until a signal arrives.
+//! `odgm demo`: a site of three temporary nodes and a simulated fleet, until a signal arrives.
 
 mod fleet;
 mod node;
+mod patrol;
+mod radio;
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use futures_util::future::try_join_all;
 use odgm_shard_client::GridClient;
 
 use self::node::DemoNode;
+use self::radio::Radio;
 use super::arguments::contexts_file;
 use super::scratch::{self, Ports};
 use super::signals::Signals;
@@ -17,6 +20,9 @@ use crate::output::{self, Failure};
 
 /// How long a node stays down after it has exited, so that its absence can be seen.
 const DOWNTIME: Duration = Duration::from_secs(15);
+/// How long the patrol robot is connected, and how long it is offline: until the console marks it as overdue.
+const ONLINE: Duration = Duration::from_secs(20);
+const OFFLINE: Duration = Duration::from_secs(45);
 
 pub(super) async fn run() -> Result<(), Failure> {
     let mut signals = Signals::new().map_err(|error| Failure::Refused(format!("signals: {error}")))?;
@@ -38,18 +44,42 @@ async fn show(directory: &Path) -> Result<(), Failure> {
     let program = std::env::current_exe()
         .map_err(|error| Failure::Refused(format!("failed to find the program: {error}")))?;
     let ports = [Ports::reserve()?, Ports::reserve()?, Ports::reserve()?];
-    let start = |number| DemoNode::start(&program, directory, number, &ports, &fleet::collections());
-    let mut nodes = [start(0)?, start(1)?, start(2)?];
+    let start = |number| DemoNode::of_site(&program, directory, number, &ports, &fleet::collections());
+    let mut nodes = vec![start(0)?, start(1)?, start(2)?];
     try_join_all(nodes.iter_mut().map(DemoNode::ready)).await?;
+
+    let no_port = |error| Failure::Refused(format!("failed to find a free port: {error}"));
+    let (radio, on_board) = (Radio::to(&ports).await.map_err(no_port)?, Ports::reserve()?);
+    let settings = patrol::settings(&radio.endpoint().map_err(no_port)?);
+    let mut robot_node = DemoNode::start(&program, directory, patrol::NAME.to_owned(), &on_board, settings)?;
+    robot_node.ready().await?;
+    nodes.push(robot_node);
+    let robot = GridClient::connect(on_board.clients.endpoint()).await?;
 
     let endpoints = ports.each_ref().map(|ports| ports.clients.endpoint()).join(",");
     let client = GridClient::connect(&endpoints).await?;
     let fleet = fleet::prepare(&client).await?;
-    output::line(introduction(ports[0].http.address(), &shell_setup(&program, &endpoints), nodes[2].pid()))?;
+    let (setup, victim) = (shell_setup(&program, &endpoints), nodes[2].pid());
+    output::line(introduction(ports[0].http.address(), &setup, on_board.clients.endpoint(), victim))?;
 
     tokio::select! {
         failed = try_join_all(nodes.iter_mut().map(keep_running)) => failed.map(drop),
+        failed = come_and_go(&radio) => failed,
         () = fleet.work() => Ok(()),
+        () = patrol::work(robot) => Ok(()),
+    }
+}
+
+/// Takes the patrol robot out of range and back. Returns only after a failure.
+async fn come_and_go(radio: &Radio) -> Result<(), Failure> {
+    let (name, seconds) = (patrol::NAME, OFFLINE.as_secs());
+    loop {
+        radio.carry(ONLINE).await;
+        output::line(format!("{name} is offline for {seconds} s, and works on; see Fleet in the console."))?;
+        radio.fail(OFFLINE).await;
+        output::line(format!(
+            "{name} is in range again. It syncs its state, and delivers its battery levels."
+        ))?;
     }
 }
 
@@ -93,11 +123,12 @@ fn shell_setup(program: &Path, endpoints: &str) -> Vec<String> {
     lines
 }
 
-fn introduction(console: &str, setup: &[String], victim: u32) -> String {
+fn introduction(console: &str, setup: &[String], robot: &str, victim: u32) -> String {
     let setup = setup.join("\n  ");
     format!(
         r#"
 Three robots take orders from a queue, report their positions and batteries, and share one dock.
+robot4 patrols out of range. It has a node of its own, works on while it is offline, and syncs when it returns.
 The console is at http://{console}/
 
 In another terminal, connect to the demo:
@@ -114,6 +145,10 @@ Then try these commands:
   odgm put orders/mine '{{"x": 9, "y": 9}}'
   # Wait for the dock, and keep the robots from it for five seconds.
   odgm lock locks/dock -- sleep 5
+  # Send robot4 to another lane. If it is offline, this change and its own are merged when it returns.
+  odgm merge robots/robot4 '{{"lane": 2}}'
+  # Compare its own state with what the site knows of it.
+  odgm --connect {robot} get robots/robot4; odgm fleet
   # Kill a node. The other two go on, and nothing is lost.
   kill -9 {victim}; odgm list robots --values
 

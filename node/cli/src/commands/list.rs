@@ -1,8 +1,9 @@
 //! `odgm list`.
 
+use futures_util::future::try_join_all;
 use odgm_node_daemon::json::sample_time;
 use odgm_node_daemon::topics::Decoded;
-use odgm_shard_client::{self as client, Find, GridClient, Listed, Lister, Selected, Totals};
+use odgm_shard_client::{self as client, ClientError, Find, GridClient, Listed, Lister, Selected, Totals};
 use odgm_shard_protocol::model::file::{chunk_hash, chunk_pattern};
 use odgm_shard_protocol::object::CollectionName;
 
@@ -76,6 +77,10 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         if names.is_series() && names.wanted_topic().is_some() {
             page.objects.retain(|listed| listed.key.entry.is_some());
         }
+        if names.is_series() && list.values && format == Format::Text {
+            page.objects.truncate(left);
+            add_newest_samples(client, collection, &mut page.objects).await?;
+        }
         for listed in page.objects.iter_mut().take(left) {
             let decoded = match list.values && !list.raw {
                 true => messages::decode(names, format, &listed.key, &mut listed.found),
@@ -134,6 +139,23 @@ async fn without_chunks(
         others.extend(found.map(|found| Listed { key, found }));
     }
     Ok(others)
+}
+
+/// Gives each key of a series the value of its newest sample.
+async fn add_newest_samples<'a>(
+    client: &GridClient,
+    collection: &CollectionName,
+    keys: &'a mut [Listed],
+) -> Result<(), ClientError> {
+    let series = keys.iter_mut().filter(|listed| listed.key.entry.is_none() && listed.found.value.is_empty());
+    let add = |listed: &'a mut Listed| async move {
+        let newest = Box::pin(client.find(collection, &listed.key, client::Consistency::Strongest)).await?;
+        if let Some(newest) = newest {
+            listed.found = newest;
+        }
+        Ok(())
+    };
+    try_join_all(series.map(add)).await.map(drop)
 }
 
 fn warn_of_undecodable(lister: &Lister<'_>) {

@@ -90,15 +90,19 @@ fn the_commands_that_the_demo_prints_work_and_ctrl_c_leaves_nothing() {
         assert!(output.status.success(), "{line}: {output:?}");
         stdout(&output)
     };
-    assert_eq!(commands.len(), 5, "{introduction}");
+    assert_eq!(commands.len(), 7, "{introduction}");
     until("a battery has a history", || !shell(commands[1]).is_empty());
+    until("the site lists robot4", || shell("odgm fleet").matches("robot4 ").count() >= 2);
     let printed: Vec<_> = commands.iter().map(|line| shell(line)).collect();
-    assert!(printed[4].contains("robot3") && printed[4].contains("battery"), "{printed:?}");
+    assert!(printed[6].contains("robot3") && printed[6].contains("battery"), "{printed:?}");
+    let batteries = shell("odgm list battery --values");
+    let level = batteries.lines().next().and_then(|line| line.rsplit('\t').next()?.parse::<u8>().ok());
+    assert!(level.is_some_and(|level| level <= 100), "{batteries}");
 
     demo.printed("odgm-2 has exited");
     until("a robot has delivered the order", || !shell("odgm list orders").contains("mine"));
     demo.printed("odgm-2 runs again");
-    assert_eq!(demo.processes(), 4);
+    assert_eq!(demo.processes(), 5);
     demo.signal(Signal::INT);
     demo.assert_exits_and_leaves_nothing();
 }
@@ -106,7 +110,7 @@ fn the_commands_that_the_demo_prints_work_and_ctrl_c_leaves_nothing() {
 #[test]
 fn the_nodes_of_a_killed_demo_stop() {
     let mut demo = Running::start(&["demo"], &[]);
-    until("the nodes run", || demo.processes() == 4);
+    until("the nodes run", || demo.processes() >= 4);
     demo.child.kill().unwrap();
     until("the nodes have stopped", || demo.processes() == 0);
 }

@@ -129,7 +129,7 @@ pub struct Increment {
 pub struct Touch {
     /// collection/object[/entry]
     pub key: KeyArgument,
-    /// The new time to live, or none.
+    /// The new TTL, or none.
     #[arg(long)]
     pub ttl: String,
     /// The conditions.
@@ -151,7 +151,7 @@ pub struct Merge {
     /// Read the patch from this file.
     #[arg(long)]
     pub file: Option<PathBuf>,
-    /// A new time to live, such as 30s. By default it is unchanged.
+    /// A new TTL, such as 30s. By default it is unchanged.
     #[arg(long)]
     pub ttl: Option<String>,
     /// The conditions.

@@ -12,24 +12,26 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The time in which a robot moves by one cell.
-const STEP: Duration = Duration::from_millis(500);
+pub(super) const STEP: Duration = Duration::from_millis(500);
 /// The interval between new orders. One that no robot takes expires, so the queue stays short.
 const ORDER_INTERVAL: Duration = Duration::from_secs(2);
 const ORDER_TTL: Duration = Duration::from_secs(20);
 /// How long a lock or a claim outlasts its robot.
 const LEASE: Duration = Duration::from_secs(10);
 /// The greatest coordinate of the floor.
-const EDGE: u8 = 9;
+pub(super) const EDGE: u8 = 9;
 const DOCK: Place = Place { x: 0, y: 0 };
 const LOW_BATTERY: u8 = 35;
 const JSON: &str = "application/json";
+/// The keys on which the robots publish their battery levels.
+pub(super) const BATTERIES: &str = "fleet/*/battery";
 
 /// Returns the `collections` of the nodes' configuration.
 pub(super) fn collections() -> Value {
     json!([
         {"name": "default", "partitions": 1},
         {"name": "robots", "partitions": 3},
-        {"name": "battery", "partitions": 1, "capture": [{"keys": "fleet/*/battery", "series": "1h"}]},
+        {"name": "battery", "partitions": 1, "capture": [{"keys": BATTERIES, "series": "1h"}]},
         {"name": "locks", "partitions": 1},
         {"name": "orders", "partitions": 1},
     ])
@@ -131,15 +133,19 @@ impl Robot {
         Ok(())
     }
 
-    /// Stores the robot's state, and publishes its battery as a program would that knows nothing of odgm.
+    /// Stores the robot's state, and publishes its battery.
     async fn report(&self, status: &str) -> Result<()> {
         let Robot { client, name, place: Place { x, y }, battery } = self;
         let state = json!({"x": x, "y": y, "battery": battery, "status": status});
         client.collection("robots")?.put(name, state.to_string()).encoding(JSON).await?;
-        let key =
-            KeyExpr::try_from(format!("fleet/{name}/battery")).expect("a robot's name is a valid chunk");
-        let payload = Some(battery.to_string().into());
-        let sample = Sample { key, payload, encoding: JSON.into(), attachment: None, timestamp: None };
-        client.session().publish(sample, Priority::Data, Congestion::Drop).map_err(ClientError::Transport)
+        publish_battery(client, name, (*battery).into())
     }
+}
+
+/// Publishes a battery level as a program would that knows nothing of odgm.
+pub(super) fn publish_battery(client: &GridClient, robot: &str, level: u32) -> Result<()> {
+    let key = KeyExpr::try_from(BATTERIES.replace('*', robot)).expect("a robot's name is a valid chunk");
+    let payload = Some(level.to_string().into());
+    let sample = Sample { key, payload, encoding: JSON.into(), attachment: None, timestamp: None };
+    client.session().publish(sample, Priority::Data, Congestion::Drop).map_err(ClientError::Transport)
 }

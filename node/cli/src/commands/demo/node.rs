@@ -29,29 +29,36 @@ pub(super) struct DemoNode {
 }
 
 impl DemoNode {
-    /// Starts the node with this number. `ports` are those of all nodes.
-    pub(super) fn start(
+    /// Starts the node of the site with this number. `ports` are those of all its nodes.
+    pub(super) fn of_site(
         program: &Path,
         directory: &Path,
         number: usize,
         ports: &[Ports],
         collections: &Value,
     ) -> Result<Self, Failure> {
-        let name = format!("odgm-{number}");
         let own = &ports[number];
         let peers =
             ports.iter().map(|ports| ports.cluster.endpoint()).filter(|peer| *peer != own.cluster.endpoint());
         let config = json!({
-            "node": {"name": name, "data_dir": name},
-            "cluster": {
-                "listen": [own.cluster.endpoint()],
-                "peers": Vec::from_iter(peers),
-                "expected_nodes": ports.len(),
-            },
-            "zenoh": {"listen": [own.clients.endpoint()]},
-            "http": {"listen": own.http.address(), "data": true},
+            "cluster": {"peers": Vec::from_iter(peers), "expected_nodes": ports.len()},
             "collections": collections,
         });
+        DemoNode::start(program, directory, format!("odgm-{number}"), own, config)
+    }
+
+    /// Starts a node with these ports and further settings.
+    pub(super) fn start(
+        program: &Path,
+        directory: &Path,
+        name: String,
+        own: &Ports,
+        mut config: Value,
+    ) -> Result<Self, Failure> {
+        config["node"] = json!({"name": name, "data_dir": name});
+        config["cluster"]["listen"] = json!([own.cluster.endpoint()]);
+        config["zenoh"] = json!({"listen": [own.clients.endpoint()]});
+        config["http"] = json!({"listen": own.http.address(), "data": true});
         let file = directory.join(format!("{name}.yaml"));
         let log = directory.join(format!("{name}.log"));
         let failed = |error| Failure::Refused(format!("failed to start {name}: {error}"));

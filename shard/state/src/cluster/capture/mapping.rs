@@ -16,7 +16,7 @@ use crate::state::Selection;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Capture {
     naming: Naming,
-    /// The time to live of stored samples.
+    /// The TTL of stored samples.
     pub ttl: Option<Duration>,
     /// The minimum interval between stored puts of a key.
     pub every: Option<Duration>,
