@@ -91,3 +91,7 @@ pub mod node {
     pub use odgm_transport::cores::Cores;
     pub use odgm_transport::zenoh::prepare_runtime;
 }
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/build/rust.md")]
+struct RustGuide;

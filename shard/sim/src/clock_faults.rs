@@ -1,6 +1,6 @@
 //! How much earlier than in true time a deadline may pass, given what the clocks and leaders did while it was pending.
 //!
-//! Each allowance is one exception of docs/reference/edge-cases.md, Clocks and expiry. An *offset* is the distance of
+//! Each allowance is one exception of docs/internals/behavior/clocks.md, Clocks and expiry. An *offset* is the distance of
 //! a clock from true time, in seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
