@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use odgm_harness::{Cluster, Setup, eventually};
+use odgm_harness::{Cluster, Plane, Setup, Wires, eventually};
 use tokio::task::block_in_place;
 use zenoh::Session;
 
 use super::{await_capture, history, put, values};
 use crate::zenoh_client::{ask, session};
 
-fn start(kind: &str) -> Cluster {
+fn setup(kind: &str) -> Setup {
     let fleet = format!("{{name: fleet, partitions: 1, replication: {kind}, capture: [{{keys: fleet/**}}]}}");
-    let settings = vec![format!("collections=[{fleet}]")];
-    block_in_place(|| Cluster::start(&Setup { settings, ..Setup::default() }))
+    Setup { settings: vec![format!("collections=[{fleet}]")], ..Setup::default() }
+}
+
+fn start(kind: &str) -> Cluster {
+    block_in_place(|| Cluster::start(&setup(kind)))
 }
 
 /// Publishes numbers on one key, and each on a key of its own, while `fault` runs. Returns the numbers.
@@ -73,6 +76,34 @@ async fn each_sample_is_stored_once_and_in_order_across_a_transfer_and_a_crash_o
     await_all(&client, "fleet/crash", &sent).await;
     assert_eq!(history(&client, "fleet/crash/counter").await, sent);
     assert_eq!(history(&client, "fleet/mode").await, ["older", "newer"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_a_restarted_leader_has_missed_is_stored_or_counted() {
+    let mut cluster = Cluster::prepare(&setup("raft"));
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster]);
+    block_in_place(|| cluster.restart());
+    let leader = cluster.await_serving("fleet");
+    let follower = (leader + 1) % 3;
+    let (near, client) =
+        (session(cluster[leader].endpoint()).await, session(cluster[follower].endpoint()).await);
+    await_capture(&client, "fleet").await;
+    cluster[(leader + 2) % 3].kill();
+    // The leader gets the longer log, so only it can win the next election.
+    wires.cut_off(&[leader]);
+    put(&near, "odgm/fleet/0/other", "not replicated").await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    cluster[leader].kill();
+    put(&client, "fleet/door", "open").await;
+    wires.restore();
+    block_in_place(|| cluster[leader].restart());
+
+    let counted = r#"odgm_capture_dropped_total{collection="fleet",reason="unavailable"} 1"#;
+    eventually("the sample is stored or counted", async || {
+        cluster[follower].fetch("/metrics").contains(counted)
+            || !ask(&client, "fleet/door", None).await.samples.is_empty()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

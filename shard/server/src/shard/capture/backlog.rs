@@ -346,6 +346,13 @@ impl Backlog {
         }
     }
 
+    /// Returns the number of puts that [`Backlog::sweep`] is about to give up. Unlike a delete or a wildcard, a put always
+    /// makes a change when it is stored.
+    pub(super) fn expired_puts(&self, now: Duration, hold: Duration) -> usize {
+        let puts = self.samples.all.values().filter(|(_, it)| it.value.is_some() && !it.is_expanded());
+        puts.filter(|(_, put)| now.saturating_sub(put.due_by()) >= hold).count()
+    }
+
     /// Forgets what is too old. Returns the number of samples that were given up, `hold` after they were due.
     pub(super) fn sweep(&mut self, now: Duration, hold: Duration) -> usize {
         self.retain(now, |_, due| now.saturating_sub(due) < hold)

@@ -9,7 +9,6 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::{KeyExpr, intersects, keyexpr};
 
 use super::sample::{Arrival, HOLD};
-use crate::state::{Change, ChangeKind};
 
 const MAX_DELETES: usize = 256;
 const MAX_DELETED_KEYS: usize = 1 << 16;
@@ -39,11 +38,9 @@ impl RecentDeletes {
 pub(super) struct DeletedKeys(Mutex<VecDeque<(ObjectKey, Duration)>>);
 
 impl DeletedKeys {
-    pub(super) fn apply(&self, changes: &[Change], now: Duration) {
+    pub(super) fn add(&self, deleted: impl IntoIterator<Item = ObjectKey>, now: Duration) {
         let mut keys = self.0.lock().unpoisoned();
-        keys.extend(
-            changes.iter().filter(|it| it.kind == ChangeKind::Delete).map(|it| (it.key.clone(), now)),
-        );
+        keys.extend(deleted.into_iter().map(|key| (key, now)));
         let expired = keys.partition_point(|(_, deleted)| *deleted + 2 * HOLD < now);
         let surplus = keys.len().saturating_sub(MAX_DELETED_KEYS);
         if keys.drain(..expired.max(surplus)).len() > 0 && keys.is_empty() {
@@ -53,5 +50,24 @@ impl DeletedKeys {
 
     pub(super) fn all(&self) -> Vec<ObjectKey> {
         self.0.lock().unpoisoned().iter().map(|(key, _)| key.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::capture::{Capture, CaptureSpec};
+
+    #[test]
+    fn deleted_keys_are_remembered_for_longer_than_a_sample_is_held() {
+        let key = Capture::new(&CaptureSpec::new("fleet/**")).unwrap().stored_key("fleet/door").unwrap();
+        let deleted = DeletedKeys::default();
+        deleted.add([key.clone()], Duration::ZERO);
+        deleted.add([], HOLD + Duration::from_secs(1));
+        assert_eq!(deleted.all(), std::slice::from_ref(&key));
+        deleted.add([], 3 * HOLD);
+        assert_eq!(deleted.all(), []);
+        deleted.add(vec![key; MAX_DELETED_KEYS + 1], 3 * HOLD);
+        assert_eq!(deleted.all().len(), MAX_DELETED_KEYS);
     }
 }

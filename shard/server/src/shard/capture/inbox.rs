@@ -401,7 +401,8 @@ impl CaptureInbox {
         };
         self.withdrawn.apply(changes, held_key);
         if !is_series {
-            self.deleted.apply(changes, now);
+            let deletes = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
+            self.deleted.add(deletes.map(|change| change.key.clone()), now);
         }
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
         let (replay, mut received) = (self.replay(), self.lock());

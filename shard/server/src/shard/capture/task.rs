@@ -279,7 +279,6 @@ impl<R: Runtime> CaptureTask<R> {
     /// A follower's samples also expire if the serving replica dropped them, which that replica has counted. It cannot
     /// have counted those that it missed while it restarted.
     fn sweep(&mut self, role: Role, mode: Mode, now: Duration) {
-        let were_missed = self.reelected.is_some_and(|at| now < at + FOLLOWER_HOLD + 2 * SWEEP_INTERVAL);
         let hold = match role {
             Role::Following if mode == Mode::Open => FOLLOWER_HOLD,
             // A backlog that is being written is only long, not stuck.
@@ -288,14 +287,17 @@ impl<R: Runtime> CaptureTask<R> {
             }
             _ => HOLD,
         };
-        if hold == FOLLOWER_HOLD && self.inbox.marks_samples() {
-            self.inbox.lock().backlog.drop_doubted(now);
+        let marks_samples = self.inbox.marks_samples();
+        let backlog = &mut self.inbox.lock().backlog;
+        if hold == FOLLOWER_HOLD && marks_samples {
+            backlog.drop_doubted(now);
+            if self.reelected.is_some_and(|at| now < at + hold + 2 * SWEEP_INTERVAL) {
+                DropReason::Unavailable.count(&self.inbox.counts, backlog.expired_puts(now, hold));
+            }
         }
-        let expired = self.inbox.lock().backlog.sweep(now, hold);
-        if role != Role::Following || (were_missed && mode == Mode::Open) {
-            DropReason::Unavailable.count(&self.inbox.counts, expired);
-        }
+        let expired = backlog.sweep(now, hold);
         if role != Role::Following {
+            DropReason::Unavailable.count(&self.inbox.counts, expired);
             self.inbox.count_overflowed();
         }
     }
