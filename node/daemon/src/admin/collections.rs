@@ -234,7 +234,8 @@ pub(super) async fn update(call: AdminCall<'_>, name: &str) -> Result<Value, Ref
         Ok((operation, first.unwrap_or_default()))
     });
     let changed = changed.await?;
-    if update.capture.is_some() {
+    // A history that is disabled must be gone before the next request can enable it again.
+    if update.capture.is_some() || update.events.is_some() {
         await_shards(admin, system).await;
     }
     reply(describe(call, name), changed)

@@ -167,7 +167,7 @@ impl UpkeepTask {
                 }
                 let is_idle = self.serves() && tick - changed.0 >= IDLE_AFTER_TICKS;
                 if !std::mem::take(&mut self.is_removing) {
-                    R::sleep(if is_idle { until_next_second::<R>() } else { TICK }).await;
+                    self.pause::<R>(if is_idle { until_next_second::<R>() } else { TICK }).await;
                 }
                 tick += 1;
             }
@@ -231,6 +231,16 @@ impl UpkeepTask {
             self.trim_history::<R>().await?;
         }
         Ok(())
+    }
+
+    /// Sleeps, but only until the settings change, so that a short-lived setting takes effect too.
+    async fn pause<R: Runtime>(&mut self, time: Duration) {
+        let changed = async {
+            if self.settings.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ = R::timeout(time, changed).await;
     }
 
     /// Applies the settings of the collection if they have changed.
