@@ -4,7 +4,7 @@ import { locks, queues } from "./coordination.js";
 import { badge, h } from "./dom.js";
 import { compact, count, duration, timestamp } from "./format.js";
 import { capturesOf, ownStart } from "./names.js";
-import { hiddenNote, missingNodes, note, section, since } from "./report.js";
+import { hiddenNote, missingNodes, note, section, since, unreported } from "./report.js";
 
 const MIRROR_TONES = { following: "good", waiting: "warn", silent: "warn" };
 
@@ -46,7 +46,8 @@ function captures({ collections }, { writes, captured_within_ms }) {
 }
 
 /** @type {(cluster: any, report: any) => HTMLElement} */
-function mirrors(cluster, { mirrors, unlisted_mirrors }) {
+function mirrors(cluster, report) {
+  const { mirrors, unlisted_mirrors } = report;
   const label = ({ collection, objects }) => `${collection}${objects ? `/${ownStart(capturesOf(cluster, collection), objects)}…` : ""}`;
   const detail = ({ problem, age_ms }) => problem ?? (age_ms > 0 && `reported ${duration(age_ms)} ago`);
   const cells = (mirror) => [
@@ -61,7 +62,7 @@ function mirrors(cluster, { mirrors, unlisted_mirrors }) {
     "Mirrors and syncs",
     ["Objects", "Kind", "Other side", "Status", "#Lag at most", "#Changes behind"],
     mirrors.toSorted((a, b) => label(a).localeCompare(label(b))).map(cells),
-    "No mirror writes to this cluster, and no sync or mirror runs on it.",
+    unreported(cluster, report).length ? "No mirror or sync was found." : "No mirror writes to this cluster, and no sync or mirror runs on it.",
     unlisted_mirrors > 0 && note(`${count(unlisted_mirrors)} more have less lag.`),
     mirrors.some(({ peer }) => peer === null) && hiddenNote(),
   );

@@ -4,7 +4,7 @@ import { h, route } from "./dom.js";
 import { failedItems } from "./failed.js";
 import { count, counted, duration } from "./format.js";
 import { capturesOf, ownName } from "./names.js";
-import { age, hiddenNote, note, objectLink, section, since } from "./report.js";
+import { age, hiddenNote, note, objectLink, section, since, unreported } from "./report.js";
 
 /** @type {(cluster: any, collection: string) => (id: string) => string} */
 const namer = (cluster, collection) => (id) => ownName(capturesOf(cluster, collection), id);
@@ -26,7 +26,7 @@ export function locks(cluster, report) {
     "Locks",
     ["Lock", "Holder", "Next in line", "#Waiting", "#Token", "#Held for", "#Expires in"],
     all.flatMap((collection) => lockRows(collection, report)),
-    partial.length ? "No lock was found." : "No lock is held.",
+    partial.length || unreported(cluster, report).length ? "No lock was found." : "No lock is held.",
     partial.length > 0 && note(`Only the keys that expire next were searched in ${partial.join(", ")}, which may have more locks.`),
     all.some(({ held, named }) => held > 0 && named.length === 0) && hiddenNote(),
   );

@@ -15,7 +15,7 @@ const OVERDUE_MS = 35_000;
 /** @type {(cluster: any, report: any) => any[]} */
 export const fleet = (cluster, { robots }) => [
   h("h1", {}, "Fleet"),
-  robots ? list(cluster, robots) : h("p", { class: "notice warn", role: "status" }, "The node that lists the robots is absent, busy or runs an earlier version."),
+  robots ? list(cluster, robots) : h("p", { class: "notice warn", role: "status" }, "The node that lists the robots is absent, busy or runs an earlier version, or the cluster has no majority."),
 ];
 
 /** @type {(sync: any) => boolean} */

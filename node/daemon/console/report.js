@@ -33,9 +33,12 @@ export const since = (report, unixMs) => duration(Math.max(report.unix_ms - unix
  */
 export const age = (report, ms) => [duration(ms), h("small", {}, ` since ${timestamp(report.received - ms).replace(/:\d\d$/, "")}`)];
 
+/** @type {(cluster: any, report: any) => string[]} */
+export const unreported = (cluster, report) => cluster.nodes.map(({ name }) => name).filter((name) => !report.nodes.includes(name));
+
 /** @type {(cluster: any, report: any) => HTMLElement} */
 export function missingNodes(cluster, report) {
-  const names = cluster.nodes.map(({ name }) => name).filter((name) => !report.nodes.includes(name));
+  const names = unreported(cluster, report);
   const text = `This view may be incomplete. These nodes are absent, busy or run an earlier version: ${names.join(", ")}.`;
   return h("div", {}, names.length > 0 && h("p", { class: "notice warn", role: "status" }, text));
 }

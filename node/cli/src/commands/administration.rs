@@ -223,6 +223,9 @@ pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> 
     if matches!(op, "drain" | "remove") {
         wait_until_moved(client, &name).await;
     }
+    if op == "drain" {
+        Box::pin(warn_of_only_copies(client, &name)).await;
+    }
     show(format, &done)
 }
 
@@ -262,6 +265,17 @@ async fn wait_until_moved(client: &GridClient, name: &str) {
             return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Names the collections that have a partition with its only replica on a node.
+async fn warn_of_only_copies(client: &GridClient, node: &str) {
+    let Ok(listed) = client.admin("collections", None, &[], None).await else { return };
+    let mut collections: Vec<CollectionMeta> = serde_json::from_value(listed).unwrap_or_default();
+    collections.retain(|meta| meta.shards.iter().any(|shard| shard.replicas == [node]));
+    if !collections.is_empty() {
+        let names = Vec::from_iter(collections.iter().map(|meta| meta.collection.as_str())).join(", ");
+        output::say(&format!("warning: {node} still has the only copy of partitions of {names}"));
     }
 }
 

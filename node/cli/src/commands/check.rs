@@ -105,7 +105,7 @@ fn print(reports: &[Report]) -> std::io::Result<()> {
     }
     if reports.iter().any(|report| report.result == ShardResult::Consistent && report.revision.is_none()) {
         output::line(
-            "mst and eventual shards are compared by versions; `odgm doctor` also reads their values",
+            "mst and eventual shards are compared by versions; `odgm doctor` reads the values of a stopped node",
         )?;
     }
     let count =

@@ -88,8 +88,9 @@ async fn keep_running(node: &mut DemoNode) -> Result<(), Failure> {
     loop {
         let status = node.exited().await?;
         let name = node.name().to_owned();
+        let command = if name == patrol::NAME { "fleet" } else { "status" };
         output::line(format!(
-            "{name} has exited ({status}); see `odgm status`. It starts again in {} s.",
+            "{name} has exited ({status}); see `odgm {command}`. It starts again in {} s.",
             DOWNTIME.as_secs()
         ))?;
         tokio::time::sleep(DOWNTIME).await;

@@ -241,14 +241,18 @@ impl Configuration {
 
     /// Returns warnings about settings that are valid but may not behave as expected.
     pub(super) fn warnings(&self) -> Vec<String> {
-        [self.open_password(), self.tls_link(), self.unused_mutual_tls(), self.unused_rules()]
-            .into_iter()
-            .flatten()
-            .chain(self.sync.iter().filter_map(|sync| sync.remote().warning("sync", &sync.collection)))
-            .chain(
-                self.mirror.iter().filter_map(|mirror| mirror.remote().warning("mirror", &mirror.collection)),
-            )
-            .collect()
+        [
+            self.open_password(),
+            self.tls_link(),
+            self.unused_mutual_tls(),
+            self.unused_rules(),
+            self.lone_founder(),
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.sync.iter().filter_map(|sync| sync.remote().warning("sync", &sync.collection)))
+        .chain(self.mirror.iter().filter_map(|mirror| mirror.remote().warning("mirror", &mirror.collection)))
+        .collect()
     }
 
     /// Returns a warning for the first endpoint on which `enable_mtls` has no effect.
@@ -259,6 +263,20 @@ impl Configuration {
         Some(format!(
             "zenoh.listen: {endpoint} requires no client certificate: enable_mtls applies only to tls/ and quic/"
         ))
+    }
+
+    /// Returns a warning if this node, with an empty directory, would form a second cluster beside its silent peers.
+    fn lone_founder(&self) -> Option<String> {
+        let (cluster, name) = (&self.cluster, &self.node.name);
+        let is_other = |peer: &String| {
+            !peer.contains(ORDINAL) && !odgm_transport::endpoint::is_own(&cluster.listen, peer)
+        };
+        (cluster.expected_nodes == 1 && cluster.bootstrap == *name && cluster.peers.iter().any(is_other)).then(|| {
+            format!(
+                "cluster.peers lists other nodes, but cluster.expected_nodes is 1: without data, {name} forms a cluster \
+                 of its own if none of them responds. Set expected_nodes to the size of the cluster"
+            )
+        })
     }
 
     /// Returns a warning for access rules of zenoh that were written but not turned on.

@@ -85,7 +85,7 @@ pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Pro
         let message = format!("the replicas of {inconsistent} shards on {name} differ");
         problems.push(Problem::warning(message, "Run `odgm cluster check`."));
     }
-    let remedy = "Correct the file. The node reads it again by itself.";
+    let remedy = "Correct the file, which the node reads again by itself, unless the change needs a restart.";
     let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
     problems.extend(access.map(|message| Problem::warning(message, remedy)));
     problems.extend(node.configuration_problems.iter().cloned());

@@ -152,7 +152,7 @@ fn observation(config: &Configuration, responding: usize) -> Duration {
 fn initial_members(config: &Configuration, me: NodeId, others: &[Hello]) -> Result<Vec<NodeRecord>, String> {
     if let Some(member) = others.iter().find(|other| other.cluster.is_some()) {
         return Err(format!(
-            "{} already belongs to a cluster: this node has no data and is waiting to be added by `odgm node replace`",
+            "{} already belongs to a cluster: this node has no data and is waiting to be added by `odgm node replace` or `undrain`",
             member.name
         ));
     }

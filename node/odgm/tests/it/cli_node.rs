@@ -298,6 +298,8 @@ fn collections_nodes_and_shards_are_administered() {
     }
     // No other node can take over its shards, so it keeps serving them.
     assert_eq!(node.json(&["node", "drain", "odgm-0"])["drained"], true);
+    let warning = stderr(&node.run(&["node", "drain", "odgm-0"]));
+    assert!(warning.contains("only copy") && warning.contains("users"), "{warning}");
     assert_eq!(node.json(&["node", "list"])[0]["state"], "drained");
     assert_eq!(node.done(&["get", "users/alice"]), "hello");
     assert_eq!(node.json(&["node", "undrain", "odgm-0"])["drained"], false);
@@ -366,4 +368,34 @@ fn a_node_logs_its_endpoints_and_a_command_reports_a_wrong_root() {
     let said = stderr(&wrong);
     assert!(!wrong.status.success());
     assert!(said.contains(r#"no node has the root "site/7"; visible nodes have ["odgm"]"#), "{said}");
+}
+
+#[test]
+fn disabling_the_events_discards_the_history_however_soon_they_are_enabled_again() {
+    let node = Node::start();
+    for key in ["default/a", "default/b", "default/c"] {
+        node.done(&["put", key, "secret"]);
+        node.done(&["delete", key]);
+        for update in ["events: {enabled: false}", "events: {enabled: true}"] {
+            assert!(
+                node.run_with(&["collection", "update", "default", "--file", "-"], update).status.success()
+            );
+        }
+        until("the secret is gone", || {
+            let history = node.run(&["history", key]);
+            history.status.success() && !odgm_harness::stdout(&history).contains("secret")
+        });
+    }
+}
+
+#[test]
+fn a_configuration_that_could_form_a_second_cluster_gets_a_warning() {
+    let warns = |setting: &str| {
+        let checked =
+            odgm(&["config", "check", "--set=cluster.peers=[tcp/127.0.0.1:7458]", "--set", setting]);
+        assert!(checked.status.success(), "{checked:?}");
+        (odgm_harness::stdout(&checked) + &stderr(&checked)).contains("forms a cluster of its own")
+    };
+    let settings = ["cluster.expected_nodes=1", "cluster.expected_nodes=2", "node.name=odgm-1"];
+    assert_eq!(settings.map(warns), [true, false, false]);
 }

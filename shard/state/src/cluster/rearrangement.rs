@@ -145,7 +145,7 @@ impl<'a> Rearrangement<'a> {
         }
         let replicas = spec.replicas_on(self.nodes.len()).map_err(|refused| {
             Refused::Invalid(format!(
-                "collection {name}: {refused}; reduce its replica count first, or replace the node"
+                "collection {name}: {refused}; reduce its replica count first, replace the node, or add one with `odgm node undrain`"
             ))
         })?;
         let mut shards = Vec::with_capacity(before.shards.len());
