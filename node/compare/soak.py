@@ -32,6 +32,8 @@ INTERVAL = 15
 MAX_GROWTH = 1.2
 FIGURES = ["memory, MiB", "threads", "descriptors", "disk, MiB", "metric series"]
 EVENTS = {"retain": {"count": 2000}}
+# The default budgets would take hours to fill.
+STORAGE = {"log": {"cache_bytes": "8MiB"}, "data": {"cache_bytes": "8MiB", "write_buffer_bytes": "32MiB"}}
 COLLECTIONS = [
     {"name": "things", "partitions": 4, "events": EVENTS},
     {"name": "twins", "partitions": 1, "replication": "mst", "events": EVENTS},
@@ -56,7 +58,7 @@ class Load:
         return [str(PROGRAM), "--connect", random.choice(self.nodes).endpoint, *login, *arguments]
 
     def write(self, number: int) -> None:
-        self.grid.collection("things").put(f"thing{number % 1000}", os.urandom(1024))
+        self.grid.collection("things").put_many({f"thing{random.randrange(1000)}": os.urandom(8192) for _ in range(4)})
         self.grid.collection("things").put(f"session{number}", "online", ttl=30)
         self.grid.collection("twins").merge(f"twin{number % 100}", {"seen": number})
         self.grid.session.put(f"tank/{number % 20}", str(number))
@@ -76,7 +78,8 @@ class Load:
 
     def kill_watcher(self, number: int) -> None:
         pattern = "things" if number % 2 else f"things/unused{number}"
-        with subprocess.Popen(self.command("watch", pattern), stdout=subprocess.DEVNULL) as watcher:
+        command = self.command("watch", pattern)
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT) as watcher:
             time.sleep(2)
             watcher.kill()
 
@@ -131,6 +134,8 @@ def measure(nodes: list[Node]) -> list[int]:
 def run(directory: pathlib.Path) -> list[list[int]]:
     nodes = prepare_cluster(directory, *COLLECTIONS)
     configure(nodes, directory, "peer", "tls")
+    for node in nodes:
+        node.config["storage"] = STORAGE
     rows, stop, results = [], threading.Event(), Counter[str]()
     with running(nodes), contextlib.ExitStack() as stack:
         load = Load(nodes, directory)
