@@ -117,6 +117,8 @@ def test_ended_subscriptions_leave_no_branches_in_any_key_tree(tmp_path, setup):
         for key in (f"odgm/@ev/default/0/job{number}/{entry}" for number in range(100) for entry in "ab"):
             session.declare_subscriber(key).undeclare()
         end_subscriptions(session, 4_100)
+        # Closing discards the declarations that a slow node has not read within 10 s.
+        until(lambda: "Register resource odgm/@ev/default/0/4/16/19" in (nodes[1].directory / "log").read_text())
         session.close()
         until(lambda: [freed(node) for node in nodes] == [100] * 3)
 

@@ -111,7 +111,8 @@ async fn follower_rejects_writes_and_barriers_and_reports_the_leader() {
     let leader = grid.leader().await;
     let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
     let mut known = grid.shard(follower).status();
-    let following = known.wait_for(|status| status.role == Role::Following);
+    // A new replica hears of its leader before it has the membership, which names the leader's node.
+    let following = known.wait_for(|status| status.role == Role::Following && status.serving.is_some());
     let serving = tokio::time::timeout(TIMEOUT, following).await.unwrap().unwrap().serving;
     assert_eq!(serving, Some(NodeId(leader)));
     for refused in [
