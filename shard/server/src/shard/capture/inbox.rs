@@ -438,6 +438,7 @@ impl CaptureInbox {
         }
         received.committed = changes.iter().map(|change| change.time).fold(received.committed, u64::max);
         let is_wall_ahead = replay.has_caught_up && wall.saturating_sub(replay.log_time) > ntp64(CLOCK_AHEAD);
+        let was_idle = received.backlog.is_idle();
         for change in recent {
             let value = value_of(change);
             let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
@@ -460,6 +461,10 @@ impl CaptureInbox {
                 }
             }
             received.backlog.confirm(applied, now);
+        }
+        // The task must sweep what is remembered now, or its absence would count as a pause.
+        if was_idle && !received.backlog.is_idle() {
+            self.filled.notify_one();
         }
     }
 }
