@@ -79,7 +79,7 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         }
         if names.is_series() && list.values && format == Format::Text {
             page.objects.truncate(left);
-            add_newest_samples(client, collection, &mut page.objects).await?;
+            add_newest_samples(client, collection, consistency(list.cons), &mut page.objects).await?;
         }
         for listed in page.objects.iter_mut().take(left) {
             let decoded = match list.values && !list.raw {
@@ -145,11 +145,12 @@ async fn without_chunks(
 async fn add_newest_samples<'a>(
     client: &GridClient,
     collection: &CollectionName,
+    consistency: client::Consistency,
     keys: &'a mut [Listed],
 ) -> Result<(), ClientError> {
     let series = keys.iter_mut().filter(|listed| listed.key.entry.is_none() && listed.found.value.is_empty());
     let add = |listed: &'a mut Listed| async move {
-        let newest = Box::pin(client.find(collection, &listed.key, client::Consistency::Strongest)).await?;
+        let newest = Box::pin(client.find(collection, &listed.key, consistency)).await?;
         if let Some(newest) = newest {
             listed.found = newest;
         }
