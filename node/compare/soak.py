@@ -60,7 +60,7 @@ class Load:
     def write(self, number: int) -> None:
         self.grid.collection("things").put_many({f"thing{random.randrange(1000)}": os.urandom(8192) for _ in range(4)})
         self.grid.collection("things").put(f"session{number}", "online", ttl=30)
-        self.grid.collection("twins").merge(f"twin{number % 100}", {"seen": number})
+        self.grid.collection("twins").put(f"twin{number % 100}", {"seen": number})
         self.grid.session.put(f"tank/{number % 20}", str(number))
 
     def work(self, number: int) -> None:
@@ -151,6 +151,8 @@ def run(directory: pathlib.Path) -> list[list[int]]:
             rows.append(measure(nodes))
             print(*rows[-1], file=sys.stderr)
     print(dict(results))
+    if any(results[name.partition(":")[0]] < count for name, count in results.items()):
+        sys.exit("an activity failed more often than it succeeded")
     return rows
 
 
