@@ -316,6 +316,12 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
+    /// Returns the longest round trip to a peer or router that is no node, or 0 if that is unknown. For so long after a
+    /// declaration, messages can arrive that were routed without it.
+    fn routing_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns whether sending may block the thread for seconds: true for a real network, false for a
     /// simulation.
     fn blocks(&self) -> bool {

@@ -596,6 +596,10 @@ impl Session for ZenohSession {
         transports.iter().filter(|(_, it)| it.get_links().is_ok_and(|links| !links.is_empty())).count()
     }
 
+    fn routing_delay(&self) -> std::time::Duration {
+        connected::routing_delay(&self.links, self.tunnels.origins())
+    }
+
     fn clients(&self) -> Vec<ConnectedClient> {
         connected::clients(&self.links, self.tunnels.origins())
     }

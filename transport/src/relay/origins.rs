@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use zenoh_protocol::core::ZenohIdProto;
 
+use super::protection::Party;
 use super::route::Route;
 use crate::unpoisoned::Unpoisoned;
 
@@ -13,6 +15,7 @@ pub(crate) struct Origin {
     pub(crate) address: Route,
     /// The common name of the client's certificate.
     pub(crate) certificate: Option<String>,
+    pub(crate) round_trip: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -21,11 +24,12 @@ pub(crate) struct Origins(Mutex<HashMap<ZenohIdProto, Weak<Origin>>>);
 impl Origins {
     /// Records an origin until the result is dropped. The session must have accepted the connection, because anyone
     /// can present an id.
-    pub(super) fn add(&self, id: ZenohIdProto, origin: Origin) -> Arc<Origin> {
-        let origin = Arc::new(origin);
+    pub(super) fn add(&self, party: &Party, certificate: Option<String>) -> Arc<Origin> {
+        let origin =
+            Arc::new(Origin { address: party.address.clone(), certificate, round_trip: party.round_trip });
         let mut all = self.0.lock().unpoisoned();
         all.retain(|_, origin| origin.strong_count() > 0);
-        all.insert(id, Arc::downgrade(&origin));
+        all.insert(party.id, Arc::downgrade(&origin));
         origin
     }
 

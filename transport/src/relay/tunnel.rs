@@ -14,7 +14,7 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 use super::backend::IdTest;
 use super::connect::{Connected, connect};
 use super::handshake::{self, Frame, Outcome};
-use super::origins::{Origin, Origins};
+use super::origins::Origins;
 use super::protection::{self, Format, Party, Protection};
 use super::refusal::{self, TlsFailure};
 use super::route::{Route, single_stream};
@@ -240,8 +240,7 @@ impl Shared {
     async fn serve(self: Arc<Self>, mut local: UnixStream, route: Route) {
         match self.closing.run_until_cancelled(Box::pin(self.open(&mut local, &route))).await {
             Some(Ok(((remote, expiry), party))) => {
-                let origin = Origin { address: route, certificate: None };
-                let _origin = party.as_ref().map(|party| self.origins.add(party.id, origin));
+                let _origin = party.as_ref().map(|party| self.origins.add(party, None));
                 let closes = settings::flag(&self.options, "close_link_on_expiration") == Some(true);
                 tokio::select! {
                     () = protection::serve((self.protection.as_deref(), party.as_ref()), &*self.is_node, remote, local) => {}
@@ -262,11 +261,14 @@ impl Shared {
             _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
         };
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
+        let began = tokio::time::Instant::now();
         let handshake = handshake::relay(init, local, &mut remote, |_| None, report);
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
             Outcome::Opened { ack, .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));
-                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format })
+                // Both `InitSyn` and `OpenSyn` were answered.
+                let round_trip = began.elapsed() / 2;
+                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format, round_trip })
             }
             _ => None,
         };

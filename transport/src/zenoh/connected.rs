@@ -1,6 +1,6 @@
 //! Lists the clients of a session, from what zenoh and the relay know about their connections.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use zenoh_protocol::core::WhatAmI;
 use zenoh_transport::unicast::TransportUnicast;
@@ -18,6 +18,14 @@ pub(super) fn clients(links: &TransportGuard, origins: &Origins) -> Vec<Connecte
     let transports = links.without_nodes();
     let described = transports.iter().filter_map(|(transport, opened)| describe(transport, *opened, origins));
     described.filter(|client| !is_node(client)).collect()
+}
+
+/// Returns the longest round trip to a relayed peer or router that is no node.
+pub(super) fn routing_delay(links: &TransportGuard, origins: &Origins) -> Duration {
+    let transports = links.without_nodes();
+    let peers = transports.iter().filter_map(|(transport, _)| transport.get_peer().ok());
+    let routing = peers.filter(|peer| peer.whatami != WhatAmI::Client);
+    routing.filter_map(|peer| Some(origins.get(peer.zid)?.round_trip)).max().unwrap_or_default()
 }
 
 /// Returns `None` if the transport has closed.

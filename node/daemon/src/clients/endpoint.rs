@@ -389,6 +389,13 @@ impl Session for ClientEndpoint {
         self.dialer.iter().chain([&listener]).try_for_each(|it| it.query_cache(call.clone(), handler.clone()))
     }
 
+    fn routing_delay(&self) -> std::time::Duration {
+        match self.listener() {
+            Listener::Open(session) => session.routing_delay(),
+            _ => std::time::Duration::ZERO,
+        }
+    }
+
     fn has_router(&self) -> bool {
         matches!(self.listener(), Listener::Open(session) if session.has_router())
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odgm_harness::{Cluster, DEADLINE, Setup, eventually};
+use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::time::timeout;
 use zenoh::Session;
 
@@ -85,4 +86,31 @@ async fn a_watch_and_a_caller_that_waits_for_a_lock_resume_after_transfers() {
     let token = held.token();
     held.release().await.unwrap();
     assert!(timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap().token() > token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_behind_a_slow_link_loses_no_plain_put_in_a_transfer() {
+    let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let leader = cluster.await_serving("default");
+    let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
+    let ways = links.iter().flat_map(|link| [link.there(), link.back()]);
+    ways.for_each(|way| way.delay(Duration::from_millis(150)));
+    let mut config = zenoh::Config::default();
+    let endpoints = Vec::from_iter(links.iter().map(TcpProxy::endpoint));
+    config.insert_json5("connect/endpoints", &format!("{endpoints:?}")).unwrap();
+    config.insert_json5("listen/endpoints", "[]").unwrap();
+    config.insert_json5("scouting", "{multicast: {enabled: false}, gossip: {enabled: false}}").unwrap();
+    let (peer, stop) = (zenoh::open(config).await.unwrap(), Arc::new(AtomicBool::new(false)));
+    eventually("all nodes are connected", async || peer.info().peers_zid().await.count() == 3).await;
+    zenoh_client::until(&peer, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
+    let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
+
+    for step in 1..=2 {
+        let to = format!("odgm-{}", (leader + step) % 3);
+        cluster[0].done(&["shard", "transfer", "default/0", "--to", &to]);
+    }
+    stop.store(true, Ordering::Relaxed);
+    let published = publishing.await.unwrap();
+    let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();
+    odgm_harness::until("all puts are applied", || revision() == published);
 }

@@ -69,6 +69,11 @@ impl<R: Runtime> ObjectShard<R> {
 }
 
 impl<R: Runtime> Departure<R> {
+    /// See [`Session::routing_delay`](odgm_transport::Session::routing_delay).
+    pub(crate) fn routing_delay(&self) -> Duration {
+        self.shard.session.routing_delay()
+    }
+
     /// Stops accepting requests for the rest of the term, which the caller must end, and waits for the accepted
     /// commands. Returns the fingerprints for [`ObjectShard::succeed`].
     pub async fn close(&self) -> Vec<u64> {

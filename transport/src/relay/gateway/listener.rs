@@ -18,7 +18,6 @@ use crate::relay::backend::Aliases;
 use crate::relay::backend::Backend;
 use crate::relay::datagrams::DatagramListener;
 use crate::relay::handshake::{self, Frame, Outcome};
-use crate::relay::origins::Origin;
 use crate::relay::pending::Slot;
 use crate::relay::protection::{Format, Party};
 use crate::relay::refusal::TlsFailure;
@@ -164,9 +163,7 @@ impl Listener {
                 Some(Ok((backend, party, remote, local, chain))) => {
                     let (certificate, expiry) =
                         (certificate::common_name(&chain), certificate::expiry(&chain));
-                    let _origin = party.as_ref().map(|party| {
-                        backend.origins.add(party.id, Origin { address: party.address.clone(), certificate })
-                    });
+                    let _origin = party.as_ref().map(|party| backend.origins.add(party, certificate));
                     this.shared.copy(&backend, party, remote, local, expiry).await;
                 }
                 Some(Err(error)) => match TlsFailure::of(&error) {
@@ -208,6 +205,7 @@ impl Listener {
             (backend.released)(id).await;
         }
         let mut local = backend.connect().await?;
+        let began = tokio::time::Instant::now();
         let outcome = match (syn, &suffix) {
             (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
                 // The session would refuse the node itself while this connection lasts.
@@ -245,7 +243,17 @@ impl Listener {
             return Ok((local, None));
         };
         let address = Route { protocol: self.protocol, host, port: address.port(), options: None };
-        Ok((local, Some(Party { id, mode, address, user: user.or(certificate), format: Format::of(&ack) })))
+        Ok((
+            local,
+            Some(Party {
+                id,
+                mode,
+                address,
+                user: user.or(certificate),
+                format: Format::of(&ack),
+                round_trip: began.elapsed(),
+            }),
+        ))
     }
 }
 

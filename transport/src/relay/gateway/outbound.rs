@@ -13,7 +13,6 @@ use crate::options::Mode;
 use crate::relay::account::Account;
 use crate::relay::backend::Backend;
 use crate::relay::connect::{Connected, connect};
-use crate::relay::origins::Origin;
 use crate::relay::protection::{Format, Party};
 use crate::relay::refusal::TlsFailure;
 use crate::relay::route::Route;
@@ -74,9 +73,7 @@ impl Outbound {
             let attempt = tokio::time::timeout(OPEN_TIMEOUT, Box::pin(self.attempt(&backend))).await;
             match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(Attempt::Opened((remote, expiry), local, party)) => {
-                    let _origin = backend
-                        .origins
-                        .add(party.id, Origin { address: self.route.clone(), certificate: None });
+                    let _origin = backend.origins.add(&party, None);
                     tracing::info!(endpoint, remote = ?self.remote, "connected");
                     logged = None;
                     let opened = Instant::now();
@@ -123,7 +120,9 @@ impl Outbound {
 
         let (mut stream, expiry) = connect(&options, &self.route).await?;
         let login = (self.remote == Remote::Node).then_some(&account);
+        let began = Instant::now();
         let remote = Side::begin(&mut stream, login, &own).await?;
+        let round_trip = began.elapsed();
         if let Some(cause) = self.mismatch(backend, &own, &remote.ack) {
             return Err(refused(cause));
         }
@@ -144,8 +143,14 @@ impl Outbound {
         let mut socket = backend.connect().await?;
         let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
         let InitAck { zid: id, whatami: mode, .. } = remote.ack;
-        let party =
-            Party { id, mode, address: self.route.clone(), user: None, format: Format::of(&local.ack) };
+        let party = Party {
+            id,
+            mode,
+            address: self.route.clone(),
+            user: None,
+            format: Format::of(&local.ack),
+            round_trip,
+        };
         splice::join(local, remote, backend.lease).await?;
         Ok(Attempt::Opened((stream, expiry), socket, party))
     }
