@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use odgm_shard_protocol::object::ReplicaId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant as _;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::{MstContext, is_fatal};
 use super::exchange::Exchange;
-use super::message;
+use super::message::{self, Request, Response};
 use super::options::ExchangePolicy;
 use super::table::Written;
 use super::traffic::Traffic;
@@ -74,6 +74,8 @@ struct Peer {
     has_tombstones: bool,
     /// Intervals until the next exchange may begin.
     pause: u32,
+    /// Whether the peer has said what this replica has promised to it.
+    has_recalled: bool,
 }
 
 /// The result of an exchange.
@@ -125,7 +127,10 @@ pub(super) async fn run<R: Runtime>(
                 send_topics::<R>(&context).await;
             }
         }
-        let (mut partners, mut asked) = (Vec::new(), Vec::new());
+        let recalls = context.policy() == ExchangePolicy::EachInterval
+            && !planted(Bug::ForgetPromise)
+            && !planted(Bug::RecallOnce);
+        let (mut partners, mut asked, mut witnesses) = (Vec::new(), Vec::new(), Vec::new());
         if context.is_placed() {
             for other in context.others() {
                 let reachable = context.router.sees(other.node);
@@ -133,6 +138,9 @@ pub(super) async fn run<R: Runtime>(
                 let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
                 if reconnected {
                     since_reconnect = 0;
+                }
+                if reachable && is_due && !peer.has_recalled && recalls {
+                    witnesses.push(other);
                 }
                 if peer.pause > 0 {
                     peer.pause -= u32::from(is_due);
@@ -167,8 +175,12 @@ pub(super) async fn run<R: Runtime>(
                 (other.replica, request.await.map(|_| Ended { has_tombstones, is_partial: false }))
             }
         });
-        let round = join(join_all(exchanges), join_all(requests));
-        let Some((ended, answered)) = stop.run_until_cancelled(round).await else { break };
+        let recalls = witnesses.into_iter().map(|other| recall::<R>(&context, other));
+        let round = join3(join_all(exchanges), join_all(requests), join_all(recalls));
+        let Some((ended, answered, recalled)) = stop.run_until_cancelled(round).await else { break };
+        for other in recalled.into_iter().flatten() {
+            known.entry(other).or_default().has_recalled = true;
+        }
         for (other, outcome) in ended.into_iter().chain(answered) {
             match outcome {
                 Ok(Ended { has_tombstones, is_partial }) => {
@@ -203,6 +215,23 @@ pub(super) async fn run<R: Runtime>(
 
 fn peer_state(known: &BTreeMap<ReplicaId, Peer>, replica: ReplicaId) -> Peer {
     known.get(&replica).copied().unwrap_or_default()
+}
+
+/// Advances the clock past what this replica has promised to another, which ignores its messages until then. Only a
+/// rebuilt replica can have forgotten that. Returns the other replica on success.
+async fn recall<R: Runtime>(context: &Arc<MstContext>, other: ReplicaRecord) -> Option<ReplicaId> {
+    let (route, request) = (context.route(other.replica), message::encode(&Request::Recall));
+    let response = context.router.request(other.node, route, &request, REQUEST_TIMEOUT).await.ok()?;
+    let Response::Recalled(promised) = message::decode(&response).ok()? else { return None };
+    let context = context.clone();
+    R::blocking(move || {
+        let mut table = context.table.lock().unpoisoned();
+        if table.clock() < promised {
+            table.promise(promised).inspect_err(|error| context.fail(error)).ok()?;
+        }
+        Some(other.replica)
+    })
+    .await
 }
 
 async fn send_topics<R: Runtime>(context: &Arc<MstContext>) {

@@ -143,6 +143,9 @@ impl RestoredTable {
             let (stepped, request) = R::blocking(move || {
                 let mut table = table.lock().unpoisoned();
                 if let Some(response) = response {
+                    if exchange.traffic().requests == 1 {
+                        pass_floor(&mut table, &response)?;
+                    }
                     exchange.answered(&mut table, &response, R::wall_clock())?;
                 }
                 exchange.next(&mut table, false, R::wall_clock()).map(|request| (exchange, request))
@@ -166,4 +169,17 @@ impl RestoredTable {
             (exchange, response) = (stepped, Some(received));
         }
     }
+}
+
+/// Advances the clock to the floor in the first response of an exchange. If no replica recalls the promises and the wall
+/// clock is behind, a new tombstone would otherwise count as agreed, and never be sent.
+fn pass_floor(table: &mut MstTable, response: &[u8]) -> Result<()> {
+    if let Response::Same { retired, .. } | Response::Differs { retired, .. } = message::decode(response)?
+        && table.clock() < retired
+        && !planted(Bug::ForgetPromise)
+        && !planted(Bug::RecallOnce)
+    {
+        table.promise(retired)?;
+    }
+    Ok(())
 }
