@@ -46,8 +46,8 @@ pub struct Source {
     next_outcome: u64,
     /// The gate when all new partitions were last sent a handoff.
     announced: Option<Gate>,
-    /// Whether all nodes understand [`MovedKey::JOB`].
-    knows_jobs: bool,
+    /// Whether all nodes understand [`MovedKey::JOB`] and [`MovedKey::MIRROR_TARGET`].
+    knows_items: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl Source {
             scanned: 0,
             next_outcome: 0,
             announced: None,
-            knows_jobs: false,
+            knows_items: false,
         }
     }
 
@@ -125,7 +125,7 @@ impl Source {
     /// Sets the cluster format that all nodes have.
     #[must_use]
     pub fn with_formats(mut self, formats: u32) -> Self {
-        self.knows_jobs = formats >= CLAIM_TOKENS;
+        self.knows_items = formats >= CLAIM_TOKENS;
         self
     }
 
@@ -198,8 +198,11 @@ impl Source {
             keys.extend(view.moved_topic_marks()?);
         }
         let mut handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
-        if self.knows_jobs && view.is_queue()? {
+        if self.knows_items && view.is_queue()? {
             handoffs.iter_mut().for_each(|(_, handoff)| mark_queue(handoff));
+        }
+        if self.knows_items && is_final && counters.mirrored().is_some() {
+            handoffs.iter_mut().for_each(|(_, handoff)| handoff.keys.push(mirror_target()));
         }
         Ok(Round { handoffs, is_complete, mark: is_exact.then(|| Mark::of(&view)).transpose()? })
     }
@@ -303,6 +306,12 @@ fn mark_mirrored(view: &ObjectView, mirrored: Mirrored, moved: &mut MovedKey) ->
         *version |= MovedKey::MIRRORED | if is_foreign { MovedKey::FOREIGN } else { 0 };
     }
     Ok(())
+}
+
+/// Lets a new partition protect the objects of other clients even if it receives none.
+fn mirror_target() -> MovedKey {
+    let key = "mirror".parse().expect("the key is valid");
+    MovedKey { key, value: None, numbers: Some((0, 0, MovedKey::MIRROR_TARGET)) }
 }
 
 fn mark_outdated(view: &ObjectView, moved: &mut MovedKey) -> Result<()> {

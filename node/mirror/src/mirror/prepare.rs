@@ -235,6 +235,13 @@ async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<
         let note =
             "the target cluster is not upgraded, so the mirror may replace what other clients write there";
         plan.status.note(note.to_owned());
+    } else if !plan.status.has_started()
+        && target.identity.role == CollectionRole::Open
+        && matches!(target.identity.meta.replication.as_str(), "mst" | "eventual")
+    {
+        let note =
+            "in an mst or eventual target, the mirror may replace what other clients write; use --standby";
+        plan.status.note(note.to_owned());
     }
     Ok(())
 }

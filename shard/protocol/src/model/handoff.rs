@@ -96,6 +96,8 @@ impl MovedKey {
     pub const JOB: u64 = 1 << 59;
     /// The version of an item that is no key, but a mark of its topic: the payload is the kind, with the mark's time.
     pub const TOPIC_MARK: u64 = 1 << 58;
+    /// The version of an item that is no key, but says that the collection is the target of a mirror.
+    pub const MIRROR_TARGET: u64 = 1 << 57;
 
     /// Returns whether this item has such a version.
     pub fn is(&self, kind: u64) -> bool {

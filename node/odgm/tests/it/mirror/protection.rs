@@ -85,6 +85,19 @@ async fn writes_of_other_clients_stop_the_mirror_also_after_repartitions() {
     assert_eq!(site.once(&["orders", "--as", "copy", "--check"])["equal"], 21);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_a_repartition_leaves_empty_still_protects_other_clients() {
+    let node = Node::start();
+    let (client, site) = (node.client().await, Site::new(node.endpoint(), node.endpoint()));
+    let mirror = ["orders", "--as", "copy"];
+    create(&client, "orders", "{partitions: 1}").await;
+    site.once(&mirror);
+    node.done(&["collection", "repartition", "copy", "2"]);
+    write(&client, "copy", ["order"], Some("other")).await;
+    write(&client, "orders", ["order"], Some("main")).await;
+    assert!(site.refused(&mirror).contains("object order was written by another client"));
+}
+
 /// The drill of `docs/operate/mirror.md`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_promoted_and_fails_back() {

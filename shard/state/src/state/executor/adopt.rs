@@ -46,6 +46,9 @@ impl Executor<'_, '_> {
         for moved in handoff.keys {
             if moved.is(MovedKey::TOPIC_MARK) {
                 topic_marks::adopt(self.overlay, moved)?;
+            } else if moved.is(MovedKey::MIRROR_TARGET) {
+                self.upgrade(false);
+                self.set_mirrored(Mirrored::default());
             } else {
                 self.adopt_key(moved, handoff.clock.map(|(_, commit_time)| commit_time))?;
             }
