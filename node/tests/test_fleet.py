@@ -126,6 +126,22 @@ def test_clones_of_one_directory_are_awaited_separately_also_after_restarts(site
         site.__enter__()
 
 
+def test_an_idle_mirror_has_no_lag_until_it_notices_a_restore_of_its_target(site: Node, tmp_path: Path) -> None:
+    def lag() -> int | None:
+        return site.run("fleet")[0]["syncs"][0]["lag_ms"]
+
+    site.run("backup", file := str(tmp_path / "twins.backup"), "twins")
+    with running([Node(tmp_path, "r7")]) as [robot]:
+        robot.run("put", "default/r7:pose", "1")
+        robot.set_site(site.endpoint)
+        robot.run("mirror", "default", "--to", "site", "--as", "twins", "--objects", "r7:", "--once")
+    assert lag() is not None
+    site.run("collection", "repartition", "twins", "3")
+    assert lag() is not None
+    site.run("restore", file, "--replace")
+    assert lag() is None
+
+
 def test_reports_and_removals_survive_a_restart(site: Node) -> None:
     with connect(site) as session:
         deliver(session, "twins/a:")

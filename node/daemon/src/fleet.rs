@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::ObjectKey;
-use odgm_shard_protocol::protocol::fleet::AS_LOGIN;
+use odgm_shard_protocol::protocol::fleet::{AS_LOGIN, origin};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::map::{FLEET_FORMAT, FLEET_OBJECT};
 use odgm_shard_server::cluster::{ClusterMap, formats, records};
@@ -94,11 +94,15 @@ impl Fleet {
     /// Returns the robots. Like the next two methods, it fails unless this node serves the system shard.
     pub(crate) fn robots(&self) -> Result<Vec<Robot>, Refusal> {
         let map = self.member.records();
-        let is_open = |wanted: &str| {
-            let mut all = map.collections.iter();
-            all.any(|(name, it)| name.as_str() == wanted && it.record.role() != CollectionRole::Standby)
+        let find = |wanted: &str| {
+            map.collections.iter().find(|(name, _)| name.as_str() == wanted).map(|(_, it)| &it.record)
         };
-        self.with(|register| register.robots(self.member.now(), is_open))
+        self.with(|register| {
+            register.forget_outdated_lags(|name| find(name).map(|it| origin(it.origin())));
+            register.robots(self.member.now(), |name| {
+                find(name).is_some_and(|it| it.role() != CollectionRole::Standby)
+            })
+        })
     }
 
     /// Returns the keys in the system shard of the syncs that `robot` lists.

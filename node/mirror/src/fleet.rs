@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use odgm_shard_client::GridClient;
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_protocol::protocol::fleet::{HAS_LOGIN, INTERVAL, MAX_PROBLEM_CHARS, Report, as_login};
+use odgm_shard_protocol::protocol::fleet::{
+    HAS_LOGIN, INTERVAL, MAX_PROBLEM_CHARS, Report, as_login, origin,
+};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;
 use uuid::Uuid;
@@ -171,6 +173,7 @@ impl Reporter<'_> {
             format!("{} {}", identity.cluster.as_ref().unwrap_or(&identity.meta.incarnation), report.name);
         report.secret = Uuid::new_v5(&Uuid::NAMESPACE_OID, secret.as_bytes()).simple().to_string();
         report.lineage = self.robot.lineage().unwrap_or_default();
+        report.origin = self.site.identity.origin.as_deref().map(origin).unwrap_or_default();
         report.version = env!("CARGO_PKG_VERSION").to_owned();
         report.kind = self.site.side.command().to_owned();
         report.direction = self.direction.to_owned();

@@ -139,7 +139,7 @@ impl Record {
                 &it.name,
                 &it.version,
                 &it.direction,
-                &it.history,
+                (&it.history, &it.origin),
                 &it.refused_keys,
                 state,
             )
@@ -175,6 +175,7 @@ fn clean(report: &mut Report) {
         &mut report.kind,
         &mut report.direction,
         &mut report.history,
+        &mut report.origin,
         &mut report.lineage,
     ] {
         *word = one_line(word, WORD_CHARS);

@@ -159,6 +159,19 @@ impl Register {
         }
     }
 
+    /// Forgets the lag of the syncs that have not noticed a restore. `origin_of` returns that of a collection.
+    pub(super) fn forget_outdated_lags(&mut self, origin_of: impl Fn(&str) -> Option<String>) {
+        for Entry { record, .. } in self.entries.values_mut() {
+            let report = &record.report;
+            if report.lag_ms.is_some()
+                && !report.origin.is_empty()
+                && origin_of(&record.collection).is_some_and(|origin| origin != report.origin)
+            {
+                Arc::make_mut(record).report.lag_ms = None;
+            }
+        }
+    }
+
     /// Returns the robots, ordered by name and id. Each has the name in its newest report.
     /// Adopted syncs count only in the collections that `is_open` to robots.
     pub(super) fn robots(&self, now: Duration, is_open: impl Fn(&str) -> bool) -> Vec<Robot> {

@@ -54,6 +54,9 @@ pub struct Report {
     /// The first of them.
     #[serde(skip_serializing_if = "is_default")]
     pub refused_keys: Vec<String>,
+    /// The [`origin`] of the site's collection, as the robot last saw it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub origin: String,
     /// The [`history`] to which `revisions` belong.
     #[serde(skip_serializing_if = "is_default")]
     pub history: String,
@@ -67,6 +70,11 @@ pub struct Report {
     /// The number of keys that a sync with the direction `down` keeps although the site lacks them.
     #[serde(skip_serializing_if = "is_default")]
     pub extra: u64,
+}
+
+/// Returns a short name for the origin of a collection, which a restore changes.
+pub fn origin(origin: &str) -> String {
+    history("", origin)[..8].to_owned()
 }
 
 /// Returns a short name for the revisions of a collection with this incarnation and origin.
