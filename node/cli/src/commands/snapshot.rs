@@ -127,6 +127,12 @@ pub(super) async fn import(
     }
     let existing = if overwrite { Existing::Replace } else { Existing::Keep };
     let counts = import::copy(client, &view, collection, existing).await?;
+    if counts.unconditional > 0 {
+        crate::output::say(&format!(
+            "warning: {} keys were written without a condition, and have replaced any that another client created at that moment",
+            counts.unconditional
+        ));
+    }
     let mut shown = json!({"written": counts.written, "existed": counts.existed, "expired": counts.expired});
     if counts.encodings_cut > 0 {
         shown["encodings_cut"] = json!(counts.encodings_cut);

@@ -148,7 +148,10 @@ async fn an_import_keeps_or_replaces_each_object_as_a_whole() {
     }
     let (then, now) = (contents(&client, "from").await, contents(&client, "default").await);
 
-    let imported = node.json(&["snapshot", "import", &backup, "default"]);
+    let output = node.run(&["-o", "json", "snapshot", "import", &backup, "default"]);
+    // Only `dave` has several keys and an attachment.
+    assert!(String::from_utf8_lossy(&output.stderr).contains("3 keys were written without a condition"));
+    let imported: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(imported, serde_json::json!({"written": 5, "existed": 3, "expired": 0}));
     let mut expected = now;
     expected.extend(then.clone().split_off(&key("dave")));

@@ -36,6 +36,8 @@ pub(super) struct Counts {
     /// Those whose encoding was truncated to what zenoh carries, which is also what readers of the source
     /// received.
     pub(super) encodings_cut: u64,
+    /// Those of absent objects that were written without the condition that they still are.
+    pub(super) unconditional: u64,
 }
 
 /// What is left to do for a piece of an object.
@@ -112,6 +114,7 @@ pub(super) async fn copy(
                 let deletes = stale.into_iter().map(|key| Write { key, value: None, expiry_ms: 0 });
                 loader.write(deletes.chain(piece.writes)).await?;
                 counts.add_written(keys, cut);
+                counts.unconditional += if existing == Existing::Keep { keys } else { 0 };
             }
         }
         loader.flush().await?;
