@@ -1,6 +1,6 @@
-"""idle.py PROGRAM PARTITIONS: measures what the partitions of an empty collection cost on three nodes.
+"""idle.py PROGRAM PARTITIONS [--secured]: measures what the partitions of an empty collection cost on three nodes.
 
-Needs `psutil` for Python.
+`--secured` adds TLS and logins. Needs `openssl`, and `psutil` and `eclipse-zenoh` for Python.
 """
 
 import os
@@ -15,9 +15,12 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/supp
 
 import psutil
 from nodes import PROGRAM, Node, prepare_cluster, running
+from stock import PASSWORD, configure
 
 PARTITIONS = int(sys.argv[2])
-IDLE_SECONDS = 10
+SETTLING_SECONDS = 20
+IDLE_SECONDS = 30
+login: list[str] = []
 
 
 def usage() -> list[float]:
@@ -30,23 +33,27 @@ def usage() -> list[float]:
 
 
 def run(node: Node, *arguments: str) -> None:
-    command = [str(PROGRAM), "--connect", node.endpoint, "--timeout", "5m", *arguments]
+    command = [str(PROGRAM), "--connect", node.endpoint, "--timeout", "5m", *login, *arguments]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 
 with tempfile.TemporaryDirectory() as directory:
     nodes = prepare_cluster(pathlib.Path(directory))
+    if sys.argv[3:] == ["--secured"]:
+        configure(nodes, pathlib.Path(directory), "peer", "tls")
+        (password := pathlib.Path(directory, "password")).write_text(PASSWORD)
+        login += ["--user", "admin", "--password-file", str(password), "--cacert", f"{directory}/ca.pem"]
     with running(nodes):
         empty, started = usage(), time.monotonic()
         run(nodes[0], "collection", "create", "idle", "--partitions", str(PARTITIONS))
         run(nodes[0], "list", "idle")
         print(f"served after {time.monotonic() - started:.1f} s, for {usage()[0] - empty[0]:.0f} ms of CPU each")
-        time.sleep(2 * IDLE_SECONDS)
+        time.sleep(SETTLING_SECONDS)
         before = usage()
         time.sleep(IDLE_SECONDS)
         _, memory, threads, files = (now - then for now, then in zip(usage(), empty, strict=True))
         cpu = (usage()[0] - before[0]) / IDLE_SECONDS
-        print(f"each: {cpu:.2f} ms/s of CPU, {memory:.0f} KiB, {threads:.2f} threads, {files:.0f} files")
+        print(f"each: {cpu:.3f} ms/s of CPU, {memory:.0f} KiB, {threads:.2f} threads, {files:.0f} files")
     started = time.monotonic()
     with running(nodes):
         run(nodes[0], "list", "idle")
