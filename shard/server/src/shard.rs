@@ -72,7 +72,7 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use budget::{Budget, Limits};
-pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica, Withdrawal};
+pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica, UnorderedKeys, Withdrawal};
 pub use events::EventManager;
 pub(crate) use handover::DRAIN;
 pub use quota::Quota;

@@ -20,7 +20,7 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
-use odgm_shard_server::shard::Withdrawal;
+use odgm_shard_server::shard::{UnorderedKeys, Withdrawal};
 use odgm_shard_server::supervision::Condition;
 use odgm_storage::composite::{DiskMeasurement, Health};
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -107,6 +107,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) sync_faults: Vec<String>,
     pub(crate) writes: Arc<BTreeMap<CollectionName, Writes>>,
     pub(crate) withdrawals: Vec<Withdrawal>,
+    pub(crate) unordered: Vec<UnorderedKeys>,
     /// Whether this node captures keys as a peer of a router, which does not relay the samples of its other peers.
     pub(crate) can_miss_samples: bool,
 }
@@ -198,6 +199,7 @@ impl NodeSnapshot {
             sync_faults,
             writes: context.activity.writes.lock().unpoisoned().summary.clone(),
             withdrawals: context.host.captures.withdrawals(),
+            unordered: context.host.captures.unordered(),
             can_miss_samples: context.member.config.zenoh.mode == ZenohMode::Peer
                 && context.host.captures.is_capturing()
                 && context.host.client.has_router(),

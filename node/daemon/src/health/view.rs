@@ -97,9 +97,23 @@ pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Pro
         );
         problems.push(Problem::warning(message, "Set zenoh.mode to router on all nodes."));
     }
+    problems.extend(clocks(node));
     problems.extend(writes::withdrawals(&node.withdrawals));
+    problems.extend(writes::unordered(&node.unordered));
     problems.extend(writes::problems(node.recent_writes()));
     problems
+}
+
+/// Both nodes of a pair have the same message, so it is listed once.
+fn clocks(node: &NodeSnapshot) -> impl Iterator<Item = Problem> {
+    let differing = node.peers.iter().filter(|(peer, _)| node.reports.has_other_time(**peer));
+    differing.map(|(_, peer)| {
+        let (first, second) = (peer.min(&node.name), peer.max(&node.name));
+        Problem::warning(
+            format!("the clocks of {first} and {second} differ by more than a second"),
+            "Synchronize them. Until then, TTLs, conflicts and the order of captured samples can be wrong.",
+        )
+    })
 }
 
 #[cfg(test)]

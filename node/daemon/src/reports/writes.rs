@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::CollectionName;
-use odgm_shard_server::shard::Withdrawal;
 use odgm_shard_server::shard::write_counts::WriteResult;
+use odgm_shard_server::shard::{UnorderedKeys, Withdrawal};
 use serde::{Deserialize, Serialize};
 
 use super::report::{Problem, WriteTotals};
@@ -108,12 +108,27 @@ pub(crate) fn problems<'a>(
 pub(crate) fn withdrawals(all: &[Withdrawal]) -> impl Iterator<Item = Problem> {
     all.iter().take(MAX_PROBLEMS).map(|Withdrawal { collection, key, reason, keys, .. }| {
         let (cause, remedy) = explain(reason);
-        let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+        let more = more(*keys);
         let message = format!(
             "collection {collection} has no current value for {key:?}{more}, because newer samples were dropped: {cause}"
         );
         Problem::warning(message, remedy)
     })
+}
+
+/// Returns the problems of keys whose value was decided by a guess.
+pub(crate) fn unordered(all: &[UnorderedKeys]) -> impl Iterator<Item = Problem> {
+    all.iter().take(MAX_PROBLEMS).map(|UnorderedKeys { collection, key, keys, .. }| {
+        let more = more(*keys);
+        Problem::warning(
+            format!("collection {collection} may have an outdated value: the order of a captured sample of {key:?}{more} is unknown"),
+            "Check the key with `odgm history`, or write it again. Otherwise this warning ends after ten minutes.",
+        )
+    })
+}
+
+fn more(keys: usize) -> String {
+    if keys > 1 { format!(" and {} more", keys - 1) } else { String::new() }
 }
 
 fn explain(reason: &str) -> (&str, &'static str) {

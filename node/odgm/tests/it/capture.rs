@@ -4,6 +4,7 @@ mod access;
 mod failover;
 mod names;
 mod newest;
+mod order;
 mod refusals;
 
 use std::collections::BTreeMap;

@@ -135,3 +135,13 @@ async fn a_node_that_is_an_hour_ahead_does_not_advance_the_clocks_of_others() {
         }
     }
 }
+
+#[test]
+fn nodes_report_a_clock_that_differs_until_it_is_corrected() {
+    let (cluster, clocks) = start(3, &[0, 0, -HOUR]);
+    let reports = |pair: &str| cluster[0].fetch("/status").contains(&format!("the clocks of {pair} differ"));
+    odgm_harness::until("the clock is reported", || reports("odgm-0 and odgm-2"));
+    assert!(!reports("odgm-0 and odgm-1"));
+    clocks.set(2, 0).unwrap();
+    odgm_harness::until("the warning ends", || !reports("odgm-0 and odgm-2"));
+}

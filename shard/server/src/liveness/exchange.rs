@@ -1,7 +1,7 @@
 //! Sends and receives the statuses, and runs the rounds.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,10 +12,10 @@ use odgm_transport::link::{Class, Incoming, Links, PeerId};
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
-use super::message::{Message, NodeStatus, decode, encode};
+use super::message::{Acknowledgement, Message, NodeStatus, decode, encode};
 use super::pause::{Contact, DRAIN_STEP, Pauses};
-use super::statuses::Statuses;
-use crate::runtime::Runtime;
+use super::statuses::{Statuses, clock_error};
+use crate::runtime::{Runtime, unix_ms};
 
 /// The time in which the other nodes must reply in a round.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +33,8 @@ pub struct Liveness {
     /// Copied on write, so that readers share the table.
     pub(crate) statuses: watch::Sender<Arc<Statuses>>,
     pub(crate) pauses: watch::Sender<Pauses>,
+    /// The wall clock of the runtime, once the rounds have begun.
+    wall_clock: OnceLock<fn() -> u64>,
 }
 
 impl Liveness {
@@ -43,6 +45,7 @@ impl Liveness {
             own: Mutex::default(),
             statuses: watch::Sender::default(),
             pauses: watch::Sender::default(),
+            wall_clock: OnceLock::new(),
         })
     }
 
@@ -71,7 +74,8 @@ impl Liveness {
     pub fn receive(&self, incoming: Incoming) -> Option<Incoming> {
         let Some(message) = decode(&incoming.payload) else { return Some(incoming) };
         self.record(|statuses| statuses.receive(NodeId(incoming.from.0), incoming.epoch, message));
-        incoming.reply?.send(encode(&"done"));
+        let unix_ms = self.wall_clock.get().map(|clock| unix_ms(clock()));
+        incoming.reply?.send(encode(&Acknowledgement { unix_ms }));
         None
     }
 
@@ -82,6 +86,7 @@ impl Liveness {
         mut begin: impl FnMut() -> Duration,
         writes_can_wait: impl Fn() -> bool,
     ) {
+        self.wall_clock.get_or_init(|| R::wall_clock);
         let mut peers = self.links.watch();
         loop {
             self.record(|statuses| statuses.begin_round(|node| self.links.epoch_of(PeerId(node.0))));
@@ -129,16 +134,19 @@ impl Liveness {
 
     /// Sends the status, and returns for each node whether it replied. An earlier version replies with a refusal.
     fn exchange<R: Runtime>(self: &Arc<Self>) -> BoxFuture<'static, Vec<bool>> {
-        let sent = R::uptime();
+        let (sent, sent_ms) = (R::uptime(), unix_ms(R::wall_clock()));
         Box::pin(join_all(self.send(|peer, name, message| {
             let reply = self.links.request(peer, Class::Control, message, REPLY_TIMEOUT);
             let this = self.clone();
             async move {
-                let has_replied = matches!(reply.await, Ok(_) | Err(odgm_transport::Error::Refused(_)));
+                let reply = reply.await;
+                let has_replied = matches!(reply, Ok(_) | Err(odgm_transport::Error::Refused(_)));
                 if has_replied {
                     let round_trip = R::uptime().saturating_sub(sent);
                     metrics::histogram!("odgm_peer_round_trip_seconds", "peer" => name).record(round_trip);
-                    this.record(|statuses| statuses.record_reply(NodeId(peer.0), round_trip));
+                    let theirs = reply.ok().and_then(|reply| decode::<Acknowledgement>(&reply)?.unix_ms);
+                    let error = theirs.map(|theirs| clock_error(sent_ms..=unix_ms(R::wall_clock()), theirs));
+                    this.record(|statuses| statuses.record_reply(NodeId(peer.0), round_trip, error));
                 }
                 has_replied
             }

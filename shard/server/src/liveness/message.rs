@@ -43,6 +43,13 @@ pub struct Behind {
     pub snapshot_bytes: u64,
 }
 
+/// The reply to a status. Earlier versions reply with a text.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Acknowledgement {
+    /// The wall clock of the node.
+    pub(super) unix_ms: Option<u64>,
+}
+
 /// A status, or one of the parts in which versions before 0.4.0 exchange it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

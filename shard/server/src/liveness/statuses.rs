@@ -1,6 +1,7 @@
 //! The last status of each node, including this one, and what follows from its age.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
@@ -13,6 +14,10 @@ const OVERDUE_ROUNDS: u64 = 5;
 const VALID_ROUNDS: u64 = 7;
 /// Number of rounds after which a node is forgotten.
 const FORGET_ROUNDS: u64 = 3_600;
+/// The difference between two wall clocks that the rules for TTLs, conflicts and captures tolerate.
+const CLOCK_ERROR: Duration = Duration::from_secs(1);
+/// Number of replies that must exceed it. The nodes do not notice a step of all clocks at the same moment.
+const OTHER_TIMES: u32 = 3;
 
 /// The statuses of all nodes, as known to this one.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +38,8 @@ struct Known {
     received: u64,
     /// The round of the last reply, and the time that it took.
     reply: Option<(u64, Duration)>,
+    /// The number of consecutive replies whose clocks differed from this node's.
+    other_times: u32,
 }
 
 /// What a process has sent since it connected, and is therefore expected to send in every round.
@@ -86,8 +93,17 @@ impl Statuses {
         }
     }
 
-    pub(super) fn record_reply(&mut self, node: NodeId, round_trip: Duration) {
-        self.nodes.entry(node).and_modify(|known| known.reply = Some((self.round, round_trip)));
+    pub(super) fn record_reply(&mut self, node: NodeId, round_trip: Duration, clock_error: Option<Duration>) {
+        if let Some(known) = self.nodes.get_mut(&node) {
+            known.reply = Some((self.round, round_trip));
+            known.other_times =
+                if clock_error > Some(CLOCK_ERROR) { known.other_times.saturating_add(1) } else { 0 };
+        }
+    }
+
+    /// Returns whether the wall clock of a node differs from this one's by more than a second.
+    pub fn has_other_time(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|known| known.other_times >= OTHER_TIMES)
     }
 
     /// Returns whether a process may be of a version that understands only the parts of a status.
@@ -153,9 +169,27 @@ impl Statuses {
     }
 }
 
+/// Returns the least difference of two clocks, if one has read `theirs_ms` while the other passed through `own_ms`.
+pub(super) fn clock_error(own_ms: RangeInclusive<u64>, theirs_ms: u64) -> Duration {
+    Duration::from_millis(
+        own_ms.start().saturating_sub(theirs_ms).max(theirs_ms.saturating_sub(*own_ms.end())),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clock_differs_only_if_several_replies_lie_outside_their_round_trips() {
+        let mut statuses = Statuses::default();
+        statuses.record(NodeId(2), 7, NodeStatus::default());
+        let differs = [0, 20_000, 0, 3_999, 7_000, 0].map(|theirs_ms| {
+            statuses.record_reply(NodeId(2), Duration::ZERO, Some(clock_error(5_000..=7_000, theirs_ms)));
+            statuses.has_other_time(NodeId(2))
+        });
+        assert_eq!(differs, [false, false, true, true, false, false]);
+    }
 
     fn wait(statuses: &mut Statuses, rounds: u64) {
         (0..rounds).for_each(|_| statuses.begin_round(|_| Some(7)));

@@ -6,7 +6,7 @@
 //! waits for the earlier samples of its keys, so none of them is written after it.
 //!
 //! The serving replica also fetches the samples that it missed from the caches of advanced publishers, and withdraws a
-//! value whose successor cannot be stored.
+//! value whose successor cannot be stored. Where it cannot know the order of a sample, it reports the key.
 //!
 //! # Life of a sample
 //! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
@@ -28,6 +28,7 @@ mod sample;
 mod series;
 mod streamed;
 mod task;
+mod unordered;
 mod wanted;
 mod wildcard;
 mod withdrawn;
@@ -36,4 +37,5 @@ mod writes;
 pub use self::inbox::CaptureInbox;
 pub use self::router::{CaptureRouter, CapturingReplica};
 pub(super) use self::task::{Queries, run};
+pub use self::unordered::UnorderedKeys;
 pub use self::withdrawn::Withdrawal;

@@ -1,6 +1,7 @@
 //! The samples that a replica has received but does not know to be stored. Uses no clock and no I/O.
 
 mod changes;
+mod unmatched;
 mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
+use self::unmatched::Unmatched;
 use super::sample::{DropReason, HeldSample};
 use super::wildcard::Wildcard;
 use crate::planted::{Bug, planted};
@@ -35,6 +37,10 @@ pub(super) struct Taken {
     pub(super) is_expanded: bool,
     /// See [`HeldSample::dropped`].
     pub(super) dropped: Option<DropReason>,
+    /// The uptime of its arrival.
+    pub(super) arrived: Duration,
+    /// Whether it may precede the last change of its key.
+    pub(super) is_unordered: bool,
 }
 
 #[derive(Debug, Default)]
@@ -42,8 +48,13 @@ pub(super) struct Backlog {
     samples: Samples,
     keys: BTreeMap<ObjectKey, KeyState>,
     wildcards: VecDeque<(Number, Wildcard)>,
-    /// The sample with wildcards that another replica last worked on, and when. It and the later ones are still needed.
+    /// The sample with wildcards that a replica last worked on, and when. It and the later ones are still needed.
     paged: (Number, Duration),
+    /// The key that this work had reached.
+    paged_key: Option<ObjectKey>,
+    unmatched: Unmatched,
+    /// Since when this replica has been serving. It orders the samples that arrive from then on.
+    pub(super) serving_since: Option<Duration>,
     /// An upper bound on the number of fingerprints that the keys remember.
     early: usize,
     /// The latest time that the backlog was given.
@@ -77,6 +88,8 @@ struct KeyState {
     early_until: Duration,
     /// The last sample that was held although it equals an early change.
     doubted: Number,
+    /// Whether the last change is the last of `early`.
+    is_last_early: bool,
     /// The commit time of the last change seen.
     changed: u64,
     /// The end of the current `every` interval.
@@ -192,6 +205,7 @@ impl Backlog {
     /// Holds a sample, unless its change was already applied. Samples must be added in the order of arrival.
     pub(super) fn add(&mut self, sample: HeldSample) {
         self.skip_pause(sample.arrival.uptime);
+        self.unmatched.advance(sample.arrival.uptime);
         let (now, samples) = (sample.arrival.uptime.max(URGENT), &mut self.samples);
         let state = self.keys.entry(sample.key.clone()).or_default();
         let mut due =
@@ -202,6 +216,9 @@ impl Backlog {
             Some(at) => {
                 state.early.drain(..=at);
                 state.held.drain(..).for_each(|older| drop(samples.remove(older)));
+                if state.early.is_empty() && state.is_last_early {
+                    self.unmatched.remove(&sample.key);
+                }
                 if state.early.is_empty() || planted(Bug::SampleMatchesCommand) {
                     return;
                 }
@@ -278,7 +295,10 @@ impl Backlog {
             if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
                 state.quiet_until = now + every;
             }
+            let is_inherited = self.serving_since.is_none_or(|since| sample.arrival.uptime <= since);
             Some(Taken {
+                arrived: sample.arrival.uptime,
+                is_unordered: sample.is_unordered || (is_inherited && self.unmatched.contains(&sample.key)),
                 number,
                 step: sample.step(),
                 is_expanded: sample.is_expanded(),
@@ -362,6 +382,7 @@ impl Backlog {
     /// number of the others.
     fn retain(&mut self, now: Duration, keeps: impl Fn(Duration, Duration) -> bool) -> usize {
         self.skip_pause(now);
+        self.unmatched.advance(now);
         let before = self.len();
         let (first_needed, paged) = self.paged;
         self.wildcards.retain(|(number, Wildcard { arrival, .. })| {

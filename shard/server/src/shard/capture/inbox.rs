@@ -2,12 +2,12 @@
 //! zenoh's receiving threads and by the apply path, so it never waits for I/O.
 
 pub(super) mod advanced;
+mod applied;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 use std::time::Duration;
 
-use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
@@ -18,28 +18,23 @@ use super::backlog::{Backlog, Number};
 use super::deletes::{DeletedKeys, RecentDeletes};
 use super::earlier_names::Earlier;
 use super::probes::Probes;
-use super::publishers::Publishers;
-use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
+use super::publishers::{Published, Publishers};
+use super::sample::{Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
+use super::unordered::Unordered;
 use super::wildcard::Wildcard;
 use super::withdrawn::Withdrawn;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
-use crate::ntp::unix_us;
 use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, Replay, Role, ShardState, ShardStatus};
-use crate::runtime::ntp64;
 use crate::shard::budget::{Budget, Limits, Reservation};
 use crate::shard::write_counts::CollectionCounts;
-use crate::state::{Change, ChangeKind, Mode, Origin};
+use crate::state::Mode;
 
 /// Budget used by a sample in addition to its value.
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
 /// About a millisecond, in NTP64.
 const CLOCK_TICK: u64 = 1 << 22;
-/// How far the times at which two replicas receive a sample are expected to differ.
-const CLOCK_SKEW: Duration = Duration::from_secs(1);
-/// A wall clock that is further ahead of log time cannot order samples.
-const CLOCK_AHEAD: Duration = Duration::from_millis(500);
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
@@ -108,6 +103,7 @@ pub struct CaptureInbox {
     /// Notified when a sample may have to be recovered.
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
+    pub(super) unordered: Unordered,
     pub(super) probes: Probes,
     pub(super) deletes: RecentDeletes,
     deleted: DeletedKeys,
@@ -130,6 +126,7 @@ impl CaptureInbox {
             filled: Notify::new(),
             missed: Notify::new(),
             withdrawn: Withdrawn::default(),
+            unordered: Unordered::default(),
             probes: Probes::default(),
             deletes: RecentDeletes::default(),
             deleted: DeletedKeys::default(),
@@ -199,9 +196,12 @@ impl CaptureInbox {
         formats.load(Ordering::Relaxed) >= MARKED_LOCKS && limits.borrow().mode != Mode::Filling
     }
 
+    fn state(&self) -> Option<Arc<dyn ShardState>> {
+        self.attached.read().unpoisoned().as_ref().and_then(|attached| attached.state.upgrade())
+    }
+
     pub(super) fn replay(&self) -> Replay {
-        let state = self.attached.read().unpoisoned().as_ref().and_then(|attached| attached.state.upgrade());
-        state
+        self.state()
             .filter(|_| !planted(Bug::SamplesByWallClock))
             .and_then(|state| state.replay())
             .unwrap_or_default()
@@ -252,19 +252,15 @@ impl CaptureInbox {
         Capture::earlier_key(&self.collection, self.captures.borrow().iter().map(Arc::as_ref), name)
     }
 
-    pub(super) fn offer_sample(
-        &self,
-        capture: &Capture,
-        key: ObjectKey,
-        value: Option<Value>,
-        time: Option<u64>,
-    ) {
+    pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, sample: Published) {
+        let Published { value, time, is_unordered, .. } = sample;
         if capture.series.is_some() && value.is_none() {
             return;
         }
         let (role, bytes) = (self.role(), weight(value.as_ref()));
         let ([shared, spare, _], (mut received, arrival)) = (self.budgets(role), self.arrive());
-        let (mut sample, mut place) = (HeldSample::new(capture, key.clone(), value, arrival), None);
+        let (mut sample, mut place) =
+            (HeldSample { is_unordered, ..HeldSample::new(capture, key.clone(), value, arrival) }, None);
         if let Some(retention) = capture.series {
             let now = (self.now)().wall;
             // Samples that arrive within one tick of the clock need different names.
@@ -385,92 +381,6 @@ impl CaptureInbox {
             let _ = stored.send(());
         }
     }
-
-    /// A serving replica orders commands itself. It still takes the changes of samples, because it may be deposed
-    /// without knowing it.
-    fn offer_changes(&self, changes: &[Change]) {
-        if !self.is_capturing() {
-            return;
-        }
-        let (role, Arrival { uptime: now, wall }) = (self.role(), (self.now)());
-        let is_serving = role == Role::Serving;
-        let is_series = self.captures.borrow().iter().any(|capture| capture.series.is_some());
-        let held_key = |key: &ObjectKey| ObjectKey {
-            object: key.object.clone(),
-            entry: key.entry.clone().filter(|_| !is_series),
-        };
-        self.withdrawn.apply(changes, held_key);
-        if !is_series {
-            let deletes = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
-            self.deleted.add(deletes.map(|change| change.key.clone()), now);
-        }
-        let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
-        let (replay, mut received) = (self.replay(), self.lock());
-        if is_marked {
-            received.backlog.skip(replay.snapshot_installed);
-        }
-        // Changes from before the capture began, such as those of a replayed log, belong to no sample of this replica.
-        // Only the wall clock can tell them apart until it has caught up. A clock that is ahead makes new changes look
-        // old, so a follower takes all for the keys whose samples it holds.
-        let began = wall.saturating_sub(ntp64(now.saturating_sub(received.began)));
-        let since = if replay.has_caught_up { 0 } else { began };
-        let has_followed =
-            is_marked && (role == Role::Following || replay.is_following || received.has_followed);
-        let is_held = |key| received.backlog.delays(&[held_key(key)], Number::MAX);
-        let recent = changes
-            .iter()
-            .filter(|change| !is_serving || change.origin != Origin::Command)
-            // In a series, commands and expiries concern other entries than the held samples.
-            .filter(|change| {
-                !is_series
-                    || (change.kind != ChangeKind::Delete && (change.origin != Origin::Command || !is_marked))
-            })
-            .filter(|change| change.time >= since || (has_followed && is_held(&change.key)))
-            .collect::<Vec<_>>();
-        if let Some(first) = recent.first().filter(|_| !is_serving) {
-            let before = received.committed.max(first.time.saturating_sub(1));
-            received.backlog.limit_wildcards(before);
-            self.overflowed.store(0, Ordering::Relaxed);
-            self.filled.notify_one();
-        }
-        if let Some(part) = recent.iter().rfind(|change| change.origin == Origin::Wildcard) {
-            received.backlog.note_page(&part.key, fingerprint(value_of(part)), now);
-        }
-        received.committed = changes.iter().map(|change| change.time).fold(received.committed, u64::max);
-        let is_wall_ahead = replay.has_caught_up && wall.saturating_sub(replay.log_time) > ntp64(CLOCK_AHEAD);
-        let was_idle = received.backlog.is_idle();
-        for change in recent {
-            let value = value_of(change);
-            let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
-            let age = Duration::from_micros(unix_us(replay.log_time.saturating_sub(change.time)));
-            let applied = AppliedChange {
-                key: held_key(&change.key),
-                origin: change.origin,
-                committed_by: (is_wall_ahead && fingerprint.is_none() && role == Role::Following)
-                    .then(|| now.saturating_sub(age)),
-                is_delete: value.is_none(),
-                fingerprint,
-                time: change.time,
-            };
-            if is_series {
-                let Some(time) = series::time_of(&change.key) else { continue };
-                // Unmarked changes include the copies of old entries, in any order, so only their times can match them.
-                let tolerance = if is_marked || time < began { 0 } else { ntp64(CLOCK_SKEW) };
-                if received.backlog.confirm_entry(&applied, time, tolerance, now) || !is_marked {
-                    continue;
-                }
-            }
-            received.backlog.confirm(applied, now);
-        }
-        // The task must sweep what is remembered now, or its absence would count as a pause.
-        if was_idle && !received.backlog.is_idle() {
-            self.filled.notify_one();
-        }
-    }
-}
-
-fn value_of(change: &Change) -> Option<&Value> {
-    if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None }
 }
 
 fn weight(value: Option<&Value>) -> usize {

@@ -2,6 +2,7 @@
 //! replaced it. The history decides where it reaches back far enough, because robots' clocks are often wrong.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use odgm_shard_protocol::model::{TopicMark, series};
 use odgm_shard_protocol::object::{ObjectKey, Value};
@@ -9,7 +10,7 @@ use odgm_storage::data::Direction;
 
 use super::publishers::Published;
 use super::rmw::Attachment;
-use super::sample::{SEARCHED_CHANGES, fingerprint};
+use super::sample::{HOLD, SEARCHED_CHANGES, fingerprint};
 use crate::Result;
 use crate::cluster::capture::Capture;
 use crate::runtime::ntp64;
@@ -20,6 +21,9 @@ use crate::state::{ChangeKind, ObjectView};
 /// Number of stored samples of a series, beyond the number of cached ones, that are compared by value.
 const COMPARED_SAMPLES: usize = 16;
 
+/// The error of an age that a cache measures, which includes the travel time of the query.
+const AGE_ERROR: Duration = Duration::from_secs(1);
+
 /// Whether a cached sample is to be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -27,14 +31,28 @@ pub(super) enum Verdict {
     Old,
     /// Its timestamp precedes this commit time, NTP64, but the clock of its publisher may be behind.
     NewIfAfter(u64),
+    /// The history cannot tell. It is stored and reported, unless it was published after this commit time.
+    Unordered {
+        unless_after: Option<u64>,
+    },
 }
 
 impl Verdict {
+    /// Returns the commit time after which the sample is new, by the clock of its publisher.
+    pub(super) fn time(self) -> Option<u64> {
+        match self {
+            Verdict::New | Verdict::Old => None,
+            Verdict::NewIfAfter(time) => Some(time),
+            Verdict::Unordered { unless_after } => unless_after,
+        }
+    }
+
     /// Also requires that the sample follows the delete of its topic, if there was one.
     fn after(self, deleted: Option<u64>) -> Self {
         match (self, deleted) {
             (Verdict::New, Some(deleted)) => Verdict::NewIfAfter(deleted),
             (Verdict::NewIfAfter(changed), Some(deleted)) => Verdict::NewIfAfter(changed.max(deleted)),
+            (Verdict::Unordered { unless_after: Some(_) }, Some(deleted)) => Verdict::NewIfAfter(deleted),
             _ => self,
         }
     }
@@ -58,6 +76,8 @@ struct Past {
     unknown_until: u64,
     /// The time up to which a stored sample would have expired by now.
     expired_until: u64,
+    /// The time from which the delete of a key would have met its publisher, and be marked.
+    recent: u64,
 }
 
 impl Past {
@@ -75,12 +95,26 @@ impl Past {
         }
         match (own, stored, time) {
             (Some(own), Some(stored), _) if own.gid == stored.gid => (own.sequence > stored.sequence).into(),
-            (.., None) => Verdict::New,
-            (Some(own), Some(stored), _) if own.unix_ns > stored.unix_ns => Verdict::New,
+            (.., None) => self.unseen(sample),
+            (Some(own), Some(stored), _) if own.unix_ns > stored.unix_ns => self.unseen(sample),
             // A robot that was offline must not replace the value of another writer by an older message.
-            (Some(_), ..) if self.value.is_some() => by_time,
-            (.., Some(time)) if time > self.unknown_until => Verdict::New,
+            (Some(_), ..) if self.value.is_some() && by_time != Verdict::New => by_time,
+            (.., Some(time)) if time > self.unknown_until.min(since) => self.unseen(sample),
             _ => by_time,
+        }
+    }
+
+    /// Judges a sample that is not in the history, and is new unless its timestamp misleads.
+    fn unseen(&self, sample: &Published) -> Verdict {
+        if self.unknown_until == 0 {
+            return Verdict::New;
+        }
+        // A sample is new if it follows the last change, or if the history would have it.
+        let last = self.changed.map_or(self.recent, |changed| changed.saturating_sub(ntp64(AGE_ERROR)));
+        let known = last.min(self.unknown_until);
+        match sample.time {
+            Some(time) if self.changed.is_some() && !is_unset(time) => Verdict::NewIfAfter(known),
+            time => Verdict::Unordered { unless_after: time.and(Some(known)) },
         }
     }
 }
@@ -107,7 +141,8 @@ pub(super) fn judge(
     }
     let current = samples.iter().rposition(|sample| sample.value == value).zip(changed);
     let expired_until = capture.ttl.map_or(0, |ttl| now.saturating_sub(ntp64(ttl)));
-    let mut past = Past { value, changed, expired_until, ..Past::default() };
+    let recent = now.saturating_sub(ntp64(HOLD));
+    let mut past = Past { value, changed, expired_until, recent, ..Past::default() };
     past.unknown_until = if view.revision() == 0 { 0 } else { u64::MAX };
     for change in view.changes(1, view.revision(), Direction::Backward).take(SEARCHED_CHANGES) {
         let change = change?;
@@ -120,7 +155,9 @@ pub(super) fn judge(
     }
     let verdict = |(at, sample)| match (past.judge(sample), current) {
         // By its timestamp, it precedes the stored sample of another publisher.
-        (Verdict::New, Some((stored, changed))) if at < stored => Verdict::NewIfAfter(changed),
+        (verdict, Some((stored, changed))) if at < stored && verdict != Verdict::Old => {
+            Verdict::NewIfAfter(changed)
+        }
         (verdict, _) => verdict,
     };
     Ok(samples.iter().enumerate().map(verdict).map(|verdict| verdict.after(deleted)).collect())
@@ -161,7 +198,7 @@ fn new_in_series(view: &ObjectView, key: &ObjectKey, samples: &[Published]) -> R
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{New, NewIfAfter, Old};
+    use super::Verdict::{New, NewIfAfter, Old, Unordered};
     use super::*;
 
     const fn day(number: u64) -> u64 {
@@ -182,27 +219,61 @@ mod tests {
         // The key last changed on day 1000.
         let (whole, none) = (0, u64::MAX);
         let by_age = NewIfAfter(day(1000));
+        let just_before = day(1000) - ntp64(AGE_ERROR);
         let cases = [
             ("stored", message(1, 1, 0), 2000, message(1, 1, 0), None, whole, Old),
             ("replaced, clock ahead", message(1, 1, 9), 2000, message(2, 1, 0), message(1, 1, 9), whole, Old),
             ("deleted, clock not set", message(1, 1, 0), 0, None, message(1, 1, 0), whole, Old),
             ("unseen, clock behind", message(1, 1, 0), 900, message(2, 1, 9), None, whole, by_age),
-            ("unseen, clock not set", message(1, 1, 0), 0, message(2, 1, 9), None, none, New),
+            (
+                "unseen, clock not set",
+                message(1, 1, 0),
+                0,
+                message(2, 1, 9),
+                None,
+                none,
+                Unordered { unless_after: Some(just_before) },
+            ),
             ("next of its publisher", message(1, 2, 0), 900, message(1, 1, 9), None, none, New),
             ("older, no history", message(1, 1, 0), 900, message(2, 1, 9), None, none, by_age),
-            ("newer, no history", message(1, 1, 9), 900, message(2, 1, 0), None, none, New),
+            (
+                "newer, no history",
+                message(1, 1, 9),
+                900,
+                message(2, 1, 0),
+                None,
+                none,
+                NewIfAfter(just_before),
+            ),
             ("before a command", message(1, 1, 0), 900, text("map"), None, whole, by_age),
-            ("after a command", message(1, 1, 0), 1001, text("map"), None, none, New),
+            ("after a command", message(1, 1, 0), 1001, text("map"), None, whole, New),
+            (
+                "the same, or clock ahead",
+                message(1, 1, 0),
+                1001,
+                text("map"),
+                None,
+                none,
+                NewIfAfter(just_before),
+            ),
             ("repeated", text("on"), 1001, text("off"), text("on"), whole, New),
             ("not repeated", text("on"), 999, text("off"), text("on"), whole, by_age),
             ("replaced, no history", text("on"), 999, text("off"), None, none, by_age),
         ];
         for (case, cached, published, value, earlier, unknown_until, verdict) in cases {
             let history = earlier.iter().map(|value| fingerprint(Some(value))).collect();
-            let past = Past { value, changed: Some(day(1000)), history, unknown_until, expired_until: 0 };
-            let sample =
-                Published { publisher: None, number: None, value: cached, time: Some(day(published)) };
+            let past = Past { value, changed: Some(day(1000)), history, unknown_until, ..Past::default() };
+            let sample = Published { value: cached, time: Some(day(published)), ..Published::default() };
             assert_eq!(past.judge(&sample), verdict, "{case}");
         }
+    }
+
+    #[test]
+    fn a_sample_of_an_absent_key_from_before_the_history_is_reported_unless_its_delete_is_marked() {
+        let past = Past { unknown_until: day(1000), recent: day(1001), ..Past::default() };
+        let judge = |time| past.judge(&Published { value: text("on"), time, ..Published::default() });
+        assert_eq!(judge(Some(day(999))), Unordered { unless_after: Some(day(1000)) });
+        assert_eq!(judge(Some(day(999))).after(Some(7)), NewIfAfter(7));
+        assert_eq!(judge(None).after(Some(7)), Unordered { unless_after: None });
     }
 }

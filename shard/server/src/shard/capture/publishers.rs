@@ -39,7 +39,7 @@ pub(super) struct Subject<'a> {
 }
 
 /// A sample as its publisher sent or cached it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Published {
     pub(super) publisher: Option<PublisherId>,
     pub(super) number: Option<u32>,
@@ -47,6 +47,8 @@ pub(super) struct Published {
     pub(super) value: Option<Value>,
     /// By the clock of the publisher, NTP64.
     pub(super) time: Option<u64>,
+    /// Whether a check could not tell if it was stored before.
+    pub(super) is_unordered: bool,
 }
 
 impl Published {
@@ -60,6 +62,7 @@ impl Published {
             number: source.map(|it| it.number),
             value: payload.map(|payload| Value { payload, encoding, attachment }),
             time: timestamp.map(|it| it.time),
+            is_unordered: false,
         };
         (key, published)
     }
@@ -94,6 +97,8 @@ pub(super) struct Publishers {
     is_serving: bool,
     /// The keys with tokens that the serving replica has not taken note of.
     announced: BTreeSet<ObjectKey>,
+    /// The deletes that the serving replica has yet to mark, with their commit times.
+    deleted: BTreeMap<ObjectKey, u64>,
     /// The publishers since the last were forgotten.
     added: usize,
 }
@@ -303,6 +308,15 @@ impl Publishers {
         std::iter::from_fn(|| self.announced.pop_first()).take(most).collect()
     }
 
+    pub(super) fn note_deleted(&mut self, key: ObjectKey, time: u64) {
+        self.deleted.insert(key, time);
+    }
+
+    /// Returns some of the deletes that were noted, each once.
+    pub(super) fn take_deleted(&mut self, most: usize) -> Vec<(ObjectKey, u64)> {
+        std::iter::from_fn(|| self.deleted.pop_first()).take(most).collect()
+    }
+
     pub(super) fn retain(&mut self, is_captured: impl Fn(&ObjectKey) -> bool) {
         self.topics.retain(|key, _| is_captured(key));
     }
@@ -381,7 +395,9 @@ impl Publishers {
             }
             if is_missing || is_new {
                 publisher.recovered = sample.number.map(|last| (first.unwrap_or(0)..=last, now));
-                recovered.samples.push(sample.clone());
+                recovered
+                    .samples
+                    .push(Published { is_unordered: sample.is_unordered && !is_missing, ..sample.clone() });
             }
             publisher.receive(&sample, *depth);
         }

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_protocol::model::series::MAX_AHEAD_MS;
-use odgm_shard_protocol::model::{CollectionRole, TopicMark};
+use odgm_shard_protocol::model::{CollectionRole, MarkedTopic, TopicMark};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Call, PublisherId, Sample, Source};
@@ -96,7 +96,9 @@ impl<R: Runtime> Recovery<R> {
             }
             if marking.is_empty() {
                 let keys = self.inbox.publishers().take_announced(MARKED_KEYS);
-                marking.extend((!keys.is_empty()).then(|| self.mark_latched(keys)));
+                let deleted = self.inbox.publishers().take_deleted(MARKED_KEYS);
+                let has_work = !keys.is_empty() || !deleted.is_empty();
+                marking.extend(has_work.then(|| join(self.mark_latched(keys), self.mark_deleted(deleted))));
             }
             let due = std::iter::from_fn(|| self.inbox.publishers().take_due(now));
             running.extend(due.take(CONCURRENT_KEYS - running.len()).map(|(key, it)| self.recover(key, it)));
@@ -105,7 +107,7 @@ impl<R: Runtime> Recovery<R> {
             tokio::select! {
                 biased;
                 Some(()) = running.next() => {}
-                Some(()) = marking.next() => {}
+                Some(_) = marking.next() => {}
                 _ = R::timeout(wait, self.inbox.missed.notified()) => {}
             }
         }
@@ -127,15 +129,19 @@ impl<R: Runtime> Recovery<R> {
         }
         let (mut replies, mut asked) = (Vec::new(), BTreeMap::new());
         for (sample, verdict) in samples.iter().zip(verdicts) {
-            let is_new: Option<bool> = match (verdict, sample.publisher) {
-                (Verdict::NewIfAfter(time), Some(publisher)) => match asked.entry((publisher, time)) {
+            let is_after = match (verdict.time(), sample.publisher) {
+                (Some(time), Some(publisher)) => match asked.entry((publisher, time)) {
                     Entry::Occupied(known) => *known.get(),
                     Entry::Vacant(new) => *new.insert(self.has_published_since(&name, publisher, time).await),
                 },
-                _ => Some(verdict == Verdict::New),
+                _ => Some(false),
             };
             // An undecided sample counts as no reply, so it is requested again.
-            replies.extend(is_new.map(|is_new| (sample.clone(), is_new)));
+            replies.extend(is_after.map(|is_after| {
+                let verdict = if is_after { Verdict::New } else { verdict };
+                let is_unordered = matches!(verdict, Verdict::Unordered { .. });
+                (Published { is_unordered, ..sample.clone() }, is_unordered || verdict == Verdict::New)
+            }));
         }
         self.inbox.offer_replies(&capture, &key, &requests, replies);
     }
@@ -159,6 +165,19 @@ impl<R: Runtime> Recovery<R> {
         let operation = Operation::Upkeep(Upkeep::MarkLatched(unmarked));
         if let Err(error) = self.handler.state.write(Command { rid: None, operation }).await {
             tracing::debug!(%error, "failed to mark topics as latched");
+        }
+    }
+
+    /// Remembers deletes for longer than the history does.
+    async fn mark_deleted(&self, deleted: Vec<(ObjectKey, u64)>) {
+        if deleted.is_empty() || self.handler.formats.load(Ordering::Relaxed) < TOPIC_MARKS {
+            return;
+        }
+        let marks =
+            deleted.into_iter().map(|(key, time)| MarkedTopic { key, mark: TopicMark::Deleted, time });
+        let operation = Operation::Upkeep(Upkeep::AdoptTopics(marks.collect()));
+        if let Err(error) = self.handler.state.write(Command { rid: None, operation }).await {
+            tracing::debug!(%error, "failed to mark keys as deleted");
         }
     }
 

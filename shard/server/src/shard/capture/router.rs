@@ -14,6 +14,7 @@ use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};
 use super::sample::{Arrival, DropReason};
+use super::unordered::UnorderedKeys;
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -106,6 +107,18 @@ impl CaptureRouter {
             let Some((_, name)) = inbox.capture_of(&key) else { continue };
             let collection = inbox.collection.clone();
             let first = Withdrawal { collection, key: name.to_string(), reason: reason.name(), keys: 0 };
+            all.entry(inbox.collection.clone()).or_insert(first).keys += keys;
+        }
+        all.into_values().collect()
+    }
+
+    /// Returns the collections with keys whose values may be outdated, because the order of a sample was unknown.
+    pub fn unordered(&self) -> Vec<UnorderedKeys> {
+        let (mut all, now) = (BTreeMap::new(), (self.now)().uptime);
+        for inbox in self.inboxes.lock().unpoisoned().values().filter(|inbox| inbox.is_capturing()) {
+            let Some((key, keys)) = inbox.unordered.first(now) else { continue };
+            let key = inbox.capture_of(&key).map_or_else(|| key.to_string(), |(_, name)| name.to_string());
+            let first = UnorderedKeys { collection: inbox.collection.clone(), key, keys: 0 };
             all.entry(inbox.collection.clone()).or_insert(first).keys += keys;
         }
         all.into_values().collect()
@@ -213,7 +226,7 @@ impl Route {
         if let Ok(Some(key)) = contain(|| any.earlier_key(name)) {
             self.inboxes_of(stored).for_each(|inbox| inbox.note_delete(name));
             self.inboxes_of(&key)
-                .for_each(|inbox| inbox.offer_sample(&self.capture, key.clone(), None, None));
+                .for_each(|inbox| inbox.offer_sample(&self.capture, key.clone(), Published::default()));
         }
     }
 

@@ -20,6 +20,10 @@ use crate::state::{ObjectView, Origin, Step};
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
 
+/// How long a divergent replica holds its samples once it accepts writes again after a pause. It reconnects meanwhile,
+/// and merges what the others have written.
+pub(super) const RESUMING: Duration = Duration::from_secs(2);
+
 /// Maximum number of changes that are searched for those of a key.
 pub(super) const SEARCHED_CHANGES: usize = 1 << 16;
 
@@ -45,6 +49,8 @@ pub(super) struct HeldSample {
     pub(super) fingerprint: u64,
     /// Why the value is missing from a put. It is held only to withdraw the older value.
     pub(super) dropped: Option<DropReason>,
+    /// Whether it comes from the cache of a publisher, and may have been stored and replaced before.
+    pub(super) is_unordered: bool,
     /// `None` if the sample shares the value of one with wildcards.
     pub(super) reservation: Option<Reservation>,
 }
@@ -61,6 +67,7 @@ impl HeldSample {
             arrival,
             fingerprint,
             dropped: None,
+            is_unordered: false,
             reservation: None,
         }
     }
@@ -105,6 +112,8 @@ pub(super) struct AppliedChange {
     pub(super) time: u64,
     /// The uptime by which it was committed, if the wall clock cannot be compared with `time`.
     pub(super) committed_by: Option<Duration>,
+    /// Whether this replica was capturing when it was committed, and so may still receive an earlier sample.
+    pub(super) may_follow_sample: bool,
 }
 
 /// Returns the last changes of keys: their values, and their retained deletes after a commit time. Blocks on disk I/O.
@@ -117,6 +126,7 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
                 fingerprint: Some(fingerprint(Some(&record.value))),
                 origin: Origin::Command,
                 committed_by: None,
+                may_follow_sample: true,
                 is_delete: false,
                 time: record.time,
             }),
@@ -131,6 +141,7 @@ pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) 
         fingerprint: None,
         origin: Origin::Command,
         committed_by: None,
+        may_follow_sample: true,
         is_delete: true,
         time: change.time,
     }));

@@ -9,18 +9,19 @@ use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
-use odgm_shard_protocol::object::{NodeId, Value};
+use odgm_shard_protocol::object::{NodeId, ObjectKey, Value};
 use odgm_shard_protocol::protocol::Plane;
 use odgm_transport::Session;
 use odgm_transport::session::QueryHandler;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::Taken;
+use super::backlog::{Number, Taken};
 use super::earlier::unserved;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::recovery::Recovery;
-use super::sample::{DropReason, HOLD, last_changes};
+use super::sample::{DropReason, HOLD, RESUMING, last_changes};
+use super::unordered::{differs, guesses};
 use crate::cluster::capture::Capture;
 use crate::replication::{MaintainedBy, Role, ShardStatus};
 use crate::runtime::Runtime;
@@ -136,10 +137,15 @@ impl<R: Runtime> CaptureTask<R> {
             }
             match (std::mem::replace(&mut was_serving, is_serving), is_serving) {
                 (false, true) => self.confirm_stored().await,
-                (true, false) => self.last_served = Some(now),
+                (true, false) => {
+                    self.last_served = Some(now);
+                    self.inbox.lock().backlog.serving_since = None;
+                }
                 _ => {}
             }
+            let is_resuming = self.handler.state.is_stale(now.saturating_sub(RESUMING));
             let samples = match role {
+                _ if is_resuming => Vec::new(),
                 Role::Serving => self.take_due(now).await,
                 Role::Following if is_sweep && self.covers_for_successor(now) => {
                     self.read_page(now.saturating_sub(OVERDUE)).await;
@@ -151,7 +157,7 @@ impl<R: Runtime> CaptureTask<R> {
             self.inbox.release_commands();
             self.answer_gets(arrived, replica_role, mode);
             while let Some(Some(_)) = self.reads.next().now_or_never() {}
-            let is_prompt = is_serving && is_written;
+            let is_prompt = is_serving && is_written && !is_resuming;
             let (due, is_idle) = {
                 let Received { backlog, gets, .. } = &*self.inbox.lock();
                 (backlog.next_due().filter(|_| is_serving), backlog.is_idle() && gets.is_empty())
@@ -307,6 +313,7 @@ impl<R: Runtime> CaptureTask<R> {
         let (state, is_marked) = (self.handler.state.clone(), self.inbox.marks_samples());
         let installed = self.inbox.replay().snapshot_installed.filter(|_| is_marked);
         self.inbox.lock().backlog.skip(installed);
+        self.inbox.lock().backlog.serving_since = Some(R::uptime());
         let (keys, since) = self.inbox.lock().backlog.held_keys();
         if keys.is_empty() {
             return;
@@ -320,11 +327,12 @@ impl<R: Runtime> CaptureTask<R> {
 
     /// Whether to write the samples that the serving replica does not confirm. A divergent replica stops
     /// serving as soon as a preferred node appears, which is before that node receives samples. It can still
-    /// write, but must not double a write rate quota.
+    /// write, but must not double a write rate quota, except to complete a sample with wildcards.
     fn covers_for_successor(&self, now: Duration) -> bool {
+        let has_just_served = self.last_served.is_some_and(|served| now < served + HOLD)
+            && self.handler.limits.borrow().quota.writes_per_second.is_none();
         self.handler.state.capabilities().maintained_by == MaintainedBy::EachReplica
-            && self.last_served.is_some_and(|served| now < served + HOLD)
-            && self.handler.limits.borrow().quota.writes_per_second.is_none()
+            && (has_just_served || self.inbox.lock().backlog.has_begun_wildcard())
     }
 
     async fn take_due(&mut self, until: Duration) -> Vec<Taken> {
@@ -365,18 +373,37 @@ impl<R: Runtime> CaptureTask<R> {
         present.into_iter().chain(captured).collect()
     }
 
+    /// Returns the samples that decide the values of their keys, although they may precede the stored ones.
+    async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey)> {
+        let state = self.handler.state.clone();
+        let mut guesses = guesses(samples, |it| it.is_unordered || state.is_stale(it.arrived));
+        if guesses.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
+            return Vec::new();
+        }
+        R::blocking(move || {
+            let view = state.view();
+            guesses.retain(|(_, sample)| differs(&view, sample));
+            guesses.into_iter().map(|(number, sample)| (number, sample.key().clone())).collect()
+        })
+        .await
+    }
+
     /// Writes one round. Returns `false` if some samples have to be written again.
     async fn write(&mut self, samples: Vec<Taken>) -> bool {
         let samples = self.without_absent_earlier_keys(samples).await;
         if samples.is_empty() {
             return true;
         }
+        let unordered = self.unordered(&samples).await;
         let mut written =
             self.handler.write_captured(samples, self.inbox.marks_samples(), self.give_up()).await;
         if !written.rejected.is_empty() {
             self.handler.withdraw_outdated(&self.inbox, &mut written, self.give_up()).await;
         }
         written.settled.sort_unstable();
+        for (_, key) in unordered.into_iter().filter(|(it, _)| written.settled.binary_search(it).is_ok()) {
+            self.inbox.unordered.insert(key, R::uptime());
+        }
         self.stored.increment(written.stored as u64);
         self.inbox.counts.add(WriteResult::Captured, written.stored);
         if written.stored > 0 {

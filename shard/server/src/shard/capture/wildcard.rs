@@ -70,6 +70,7 @@ impl Wildcard {
         HeldSample {
             time: None,
             dropped: None,
+            is_unordered: false,
             key,
             value: self.value.clone(),
             ttl: self.capture.ttl,

@@ -153,9 +153,14 @@ impl<R: Runtime> RequestHandler<R> {
                 Ok(Some(marker)) if reason != DropReason::Throttled => {
                     match marker {
                         Marker::Hidden(time) => hidden.push((key.clone(), time)),
-                        Marker::Entry(step) => {
-                            steps.push(Taken { number, step, is_expanded: false, dropped: None })
-                        }
+                        Marker::Entry(step) => steps.push(Taken {
+                            number,
+                            step,
+                            is_expanded: false,
+                            dropped: None,
+                            arrived: R::uptime(),
+                            is_unordered: false,
+                        }),
                     }
                     keys.push((number, reason, key));
                 }

@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use odgm_shard_protocol::object::ObjectKey;
+
 use super::{Backlog, KeyState, Number, Samples};
 use crate::ntp::ntp64_ms;
 use crate::shard::capture::sample::{AppliedChange, HeldSample};
@@ -93,9 +95,14 @@ impl Backlog {
         let has_arrived = is_received || (may_be_wildcard && self.wildcards.iter().any(explains));
         if has_arrived {
             state.early.clear();
+            self.unmatched.remove(&change.key);
+        } else if change.may_follow_sample {
+            self.unmatched.insert(&change.key, now);
         }
+        state.is_last_early = false;
         if let Some(fingerprint) = change.fingerprint.filter(|_| !has_arrived && self.early < MAX_EARLY) {
             self.early += 1;
+            state.is_last_early = true;
             state.early.push_back(fingerprint);
             state.early_until = now + EARLY;
         }
@@ -136,6 +143,24 @@ impl Backlog {
         }
         self.settle(number, now);
         true
+    }
+
+    /// Releases the samples of a key that `is_stale` accepts by their arrival, because they may have waited since before
+    /// a change. Returns the fingerprint of the last one.
+    pub(in crate::shard::capture) fn release_stale(
+        &mut self,
+        key: &ObjectKey,
+        is_stale: impl Fn(Duration) -> bool,
+    ) -> Option<u64> {
+        let (held, mut last) = (&mut self.keys.get_mut(key)?.held, None);
+        while let Some(&oldest) = held.front()
+            && self.samples.due(oldest).is_some()
+            && self.samples.get(oldest).is_some_and(|sample| is_stale(sample.arrival.uptime))
+        {
+            held.pop_front();
+            last = self.samples.remove(oldest).map(|sample| sample.fingerprint);
+        }
+        last
     }
 
     /// Like [`Backlog::confirm`], for a stored value, whose change may have been seen already.

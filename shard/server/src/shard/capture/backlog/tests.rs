@@ -5,6 +5,7 @@ use std::sync::Arc;
 use odgm_shard_protocol::object::Value;
 
 use super::super::sample::{AppliedChange, Arrival, fingerprint};
+use super::super::wildcard::Page;
 use super::*;
 use crate::cluster::capture::{Capture, CaptureSpec};
 use crate::shard::budget::Budget;
@@ -39,8 +40,15 @@ fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bo
         let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), ARRIVAL);
         backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
     }
-    let change =
-        AppliedChange { key, fingerprint: Some(fingerprint), origin, is_delete, time: 2, committed_by: None };
+    let change = AppliedChange {
+        key,
+        fingerprint: Some(fingerprint),
+        origin,
+        is_delete,
+        time: 2,
+        committed_by: None,
+        may_follow_sample: true,
+    };
     backlog.confirm(change, ARRIVAL.uptime);
     backlog.samples.all.into_values().map(|(_, sample)| sample.value.unwrap().payload).collect()
 }
@@ -84,6 +92,7 @@ fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
         is_delete: false,
         time: 22,
         committed_by: None,
+        may_follow_sample: true,
     };
     for _ in 0..2 {
         assert!(backlog.confirm_entry(&change, 21, 100, ARRIVAL.uptime));
@@ -91,11 +100,11 @@ fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
     assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, sample)| sample.time)), [10, 30]);
 }
 
-#[test]
-fn a_wildcard_is_held_for_as_long_as_another_replica_stores_its_parts() {
+/// Returns a backlog with deletes of these patterns, and the change of a key below `fleet/running/`.
+fn deleting(patterns: &[&'static str], origin: Origin) -> (Backlog, impl Fn(&str) -> AppliedChange) {
     let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
-    let (mut backlog, budget, hold) = (Backlog::default(), Budget::new(8), Duration::from_secs(10));
-    for keys in ["fleet/done/*", "fleet/running/*", "fleet/waiting/*"] {
+    let (mut backlog, budget) = (Backlog::default(), Budget::new(8));
+    for &keys in patterns {
         let wildcard = Wildcard {
             capture: capture.clone(),
             keys: keys.try_into().unwrap(),
@@ -107,11 +116,49 @@ fn a_wildcard_is_held_for_as_long_as_another_replica_stores_its_parts() {
             after: None,
             _reservation: Arc::new(budget.reserve(1).unwrap()),
         };
-        backlog.add_wildcard(wildcard, true);
+        backlog.add_wildcard(wildcard, origin == Origin::Wildcard);
     }
-    backlog.note_page(&capture.stored_key("fleet/running/door").unwrap(), fingerprint(None), hold);
-    assert_eq!((backlog.sweep(hold + hold / 2, hold), backlog.len()), (1, 2));
-    assert_eq!(backlog.sweep(2 * hold, hold), 2);
+    let part = move |name: &str| AppliedChange {
+        key: capture.stored_key(&format!("fleet/running/{name}")).unwrap(),
+        fingerprint: Some(fingerprint(None)),
+        origin,
+        is_delete: true,
+        time: 2,
+        committed_by: None,
+        may_follow_sample: true,
+    };
+    (backlog, part)
+}
+
+const HOLD: Duration = Duration::from_secs(10);
+
+#[test]
+fn a_wildcard_is_held_for_as_long_as_another_replica_stores_its_parts() {
+    let (mut backlog, part) =
+        deleting(&["fleet/done/*", "fleet/running/*", "fleet/waiting/*"], Origin::Wildcard);
+    backlog.note_page(&part("door"), HOLD);
+    assert_eq!((backlog.sweep(HOLD + HOLD / 2, HOLD), backlog.len()), (1, 2));
+    assert_eq!(backlog.sweep(2 * HOLD, HOLD), 2);
+}
+
+#[test]
+fn changes_of_unknown_origin_hold_a_wildcard_only_while_they_advance_through_the_keys() {
+    let (mut backlog, part) = deleting(&["fleet/running/*"], Origin::Command);
+    let held = [(1, "b"), (2, "c"), (3, "a")].map(|(holds, name)| {
+        backlog.note_page(&part(name), holds * HOLD);
+        backlog.sweep(holds * HOLD + HOLD / 2, HOLD);
+        backlog.len()
+    });
+    assert_eq!(held, [1, 1, 0]);
+}
+
+#[test]
+fn a_replica_keeps_a_wildcard_for_as_long_as_it_stores_its_pages() {
+    let (mut backlog, part) = deleting(&["fleet/running/*"], Origin::Command);
+    backlog.sweep(HOLD, Duration::MAX);
+    backlog.add_page(Page { keys: Vec::new(), next: Some(part("door").key) });
+    assert_eq!(backlog.sweep(HOLD + HOLD / 2, HOLD), 0);
+    assert!(backlog.has_begun_wildcard());
 }
 
 /// A follower that has applied the changes of samples before it received them, each followed by a command.
@@ -129,8 +176,15 @@ impl Ahead {
             (0..samples).flat_map(|_| [(open, Origin::Sample), (None, Origin::Command)])
         {
             let key = capture.stored_key("fleet/door").unwrap();
-            let change =
-                AppliedChange { key, fingerprint, origin, is_delete: false, time: 1, committed_by: None };
+            let change = AppliedChange {
+                key,
+                fingerprint,
+                origin,
+                is_delete: false,
+                time: 1,
+                committed_by: None,
+                may_follow_sample: true,
+            };
             backlog.confirm(change, ARRIVAL.uptime);
         }
         Ahead { capture, backlog }
@@ -166,4 +220,40 @@ fn a_change_waits_for_its_sample_through_a_pause_but_not_for_ever() {
     paused.backlog.sweep(Duration::from_secs(12), Duration::MAX);
     (2..=12).for_each(|second| _ = running.backlog.sweep(Duration::from_secs(second), Duration::MAX));
     assert_eq!((paused.receive(12), running.receive(12)), (0, 1));
+}
+
+#[test]
+fn a_held_sample_is_unordered_if_it_arrived_soon_after_a_change_that_it_may_precede() {
+    // The changes that precede it, its arrival, since when the replica serves, and whether it is unordered.
+    for (ahead, seconds, serves, is_unordered) in
+        [(1, 12, 13, true), (0, 12, 13, false), (1, 12, 11, false), (1, 70, 71, false)]
+    {
+        let mut follower = Ahead::by(ahead);
+        (2..=seconds).for_each(|now| _ = follower.backlog.sweep(Duration::from_secs(now), Duration::MAX));
+        follower.receive(seconds);
+        follower.backlog.serving_since = Some(Duration::from_secs(serves));
+        let taken = follower.backlog.take_due(Duration::MAX, Duration::from_secs(seconds), |_| true);
+        assert_eq!(
+            Vec::from_iter(taken.iter().map(|it| it.is_unordered)),
+            [is_unordered],
+            "{ahead} {seconds}"
+        );
+    }
+}
+
+#[test]
+fn a_sample_that_follows_a_matched_one_is_ordered_even_if_the_change_came_first() {
+    let mut follower = Ahead::by(0);
+    let change = AppliedChange {
+        key: follower.capture.stored_key("fleet/door").unwrap(),
+        fingerprint: Some(fingerprint(Some(&value("open")))),
+        origin: Origin::Sample,
+        is_delete: false,
+        time: 1,
+        committed_by: None,
+        may_follow_sample: true,
+    };
+    follower.backlog.confirm(change, ARRIVAL.uptime);
+    assert_eq!([1, 2].map(|seconds| follower.receive(seconds)), [0, 1]);
+    assert!(!follower.backlog.take_due(Duration::MAX, Duration::from_secs(2), |_| true)[0].is_unordered);
 }

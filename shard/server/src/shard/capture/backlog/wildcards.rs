@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use odgm_shard_protocol::object::ObjectKey;
-
 use super::{Backlog, KeyState, Number, PAGED, URGENT};
-use crate::shard::capture::sample::HeldSample;
+use crate::shard::capture::sample::{AppliedChange, HeldSample};
 use crate::shard::capture::wildcard::{Page, Wildcard};
+use crate::state::Origin;
 
 impl Backlog {
     /// With `is_marked`, the changes of wildcards are known as such, and are not among the early ones.
@@ -50,12 +49,22 @@ impl Backlog {
         }
     }
 
-    /// Notes that another replica has stored this part of a sample with wildcards, so that it is held to its end.
-    pub(in crate::shard::capture) fn note_page(&mut self, key: &ObjectKey, fingerprint: u64, now: Duration) {
-        let is_origin = |wildcard: &Wildcard| wildcard.fingerprint == fingerprint && wildcard.matches(key);
-        if let Some((number, _)) = self.wildcards.iter().rev().find(|(_, wildcard)| is_origin(wildcard)) {
-            self.paged = (*number, now);
+    /// Notes that another replica has stored this part of a sample with wildcards, so that it is held to its end. A
+    /// change of unknown origin counts only if it continues the order of the keys, or equal ones would hold it for ever.
+    pub(in crate::shard::capture) fn note_page(&mut self, part: &AppliedChange, now: Duration) {
+        let is_origin = |it: &Wildcard| Some(it.fingerprint) == part.fingerprint && it.matches(&part.key);
+        if let Some((number, _)) = self.wildcards.iter().rev().find(|(_, wildcard)| is_origin(wildcard))
+            && (part.origin == Origin::Wildcard
+                || *number != self.paged.0
+                || self.paged_key.as_ref() < Some(&part.key))
+        {
+            (self.paged, self.paged_key) = ((*number, now), Some(part.key.clone()));
         }
+    }
+
+    /// Returns whether this replica has stored only some pages of a sample with wildcards.
+    pub(in crate::shard::capture) fn has_begun_wildcard(&self) -> bool {
+        self.wildcards.front().is_some_and(|(_, first)| first.after.is_some())
     }
 
     /// Returns whether a sample with wildcards, up to `last`, is not stored for all its keys.
@@ -88,7 +97,9 @@ impl Backlog {
             }
         }
         match self.wildcards.front_mut() {
-            Some((_, first)) if page.next.is_some() => first.after = page.next,
+            Some((number, first)) if page.next.is_some() => {
+                (first.after, self.paged) = (page.next, (*number, self.used));
+            }
             _ => drop(self.wildcards.pop_front()),
         }
     }

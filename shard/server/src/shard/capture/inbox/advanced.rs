@@ -41,10 +41,11 @@ impl CaptureInbox {
     pub(in crate::shard::capture) fn offer_published(&self, key: Subject<'_>, sample: Published) {
         let mut publishers = self.publishers();
         let was_empty = publishers.is_empty();
+        let has_number = sample.number.is_some();
         if publishers.arrive(key, &sample, || (self.now)().uptime) {
-            self.offer_sample(key.capture, key.stored.clone(), sample.value, sample.time);
+            self.offer_sample(key.capture, key.stored.clone(), sample);
         }
-        if sample.number.is_some() && (was_empty || !publishers.is_idle()) {
+        if has_number && (was_empty || !publishers.is_idle()) {
             self.missed.notify_one();
         }
     }
@@ -68,8 +69,8 @@ impl CaptureInbox {
     ) {
         let mut publishers = self.publishers();
         let recovered = publishers.complete(key, requests, replies, (self.now)().uptime);
-        for Published { value, time, .. } in recovered.samples {
-            self.offer_sample(capture, key.clone(), value, time);
+        for sample in recovered.samples {
+            self.offer_sample(capture, key.clone(), sample);
         }
         let is_held = recovered.is_newest_lost && {
             let (role, (received, arrival)) = (self.role(), self.arrive());

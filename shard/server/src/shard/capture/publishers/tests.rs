@@ -13,7 +13,7 @@ const ID: PublisherId = PublisherId { session: 7, entity: Some(1) };
 const TICK: Duration = Duration::from_millis(50);
 
 fn sample(number: u32) -> Published {
-    Published { publisher: Some(ID), number: Some(number), value: None, time: None }
+    Published { publisher: Some(ID), number: Some(number), ..Published::default() }
 }
 
 fn capture(series: Option<Duration>) -> (Capture, ObjectKey) {

@@ -79,6 +79,7 @@ impl Model {
             is_delete: value.is_none(),
             time: self.time,
             committed_by: None,
+            may_follow_sample: true,
         });
         self.stored = (value, self.time);
     }

@@ -1,0 +1,89 @@
+//! Samples whose order a replica cannot know: it keeps the newer value where it can tell, and otherwise reports the key.
+
+use odgm_harness::{Cluster, Node, Setup, eventually};
+use tokio::task::block_in_place;
+use zenoh_ext::{AdvancedPublisherBuilderExt, CacheConfig};
+
+use super::{await_capture, put, values};
+use crate::zenoh_client::{ask, session, until};
+
+fn collections(settings: &str) -> String {
+    format!("collections=[{{name: fleet, partitions: 1, capture: [{{keys: fleet/**}}], {settings}}}]")
+}
+
+fn start(kind: &str) -> Cluster {
+    let settings = vec![collections(&format!("replication: {kind}"))];
+    block_in_place(|| Cluster::start(&Setup { settings, ..Setup::default() }))
+}
+
+/// Returns whether a node reports exactly this key.
+fn reports(node: &Node, key: &str) -> bool {
+    node.fetch("/status").contains(&format!(r#"captured sample of \"{key}\" is unknown"#))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_replaces_a_recent_command_in_a_failover_is_reported_until_the_next_write() {
+    let mut cluster = start("raft");
+    let leader = cluster.await_serving("fleet");
+    let client = session(cluster[(leader + 1) % 3].endpoint()).await;
+    await_capture(&client, "fleet").await;
+    put(&client, "fleet/speed", "1").await;
+    cluster[leader].done(&["put", "fleet/mode", "by command"]);
+    cluster[leader].kill();
+    put(&client, "fleet/speed", "2").await;
+    put(&client, "fleet/mode", "late or new").await;
+
+    let successor = &cluster[block_in_place(|| cluster.await_serving("fleet"))];
+    eventually("only that key is reported", async || reports(successor, "fleet/mode")).await;
+    put(&client, "fleet/mode", "certain").await;
+    eventually("the warning ends", async || !reports(successor, "fleet/mode")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_samples_that_waited_for_a_paused_divergent_replica_do_not_replace_newer_values() {
+    let cluster = start("mst");
+    let paused = cluster.await_serving("fleet");
+    let (client, other) = (session(cluster[paused].endpoint()).await, &cluster[(paused + 1) % 3]);
+    await_capture(&client, "fleet").await;
+    cluster[paused].freeze();
+    put(&client, "fleet/door", "older").await;
+    put(&client, "fleet/light", "the only value").await;
+    let is_served = || (1..=2).any(|next| cluster[(paused + next) % 3].served("fleet") == 1);
+    block_in_place(|| odgm_harness::until("another replica serves", is_served));
+    other.done(&["put", "fleet/door", "newer"]);
+    cluster[paused].thaw();
+
+    let reader = session(other.endpoint()).await;
+    until(&reader, "fleet/light", |answers| !answers.samples.is_empty()).await;
+    until(&reader, "fleet/door", |answers| answers.samples.iter().map(super::text).eq(["newer"])).await;
+    eventually("the guess is reported", async || cluster[paused].fetch("/status").contains("is unknown"))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_value_does_not_return_from_a_cache_without_a_history() {
+    let mut node = Node::start_with(None, &[&collections("events: {enabled: false}")]);
+    let mut config = zenoh::Config::default();
+    config.insert_json5("mode", r#""client""#).unwrap();
+    config.insert_json5("connect/endpoints", &format!("[{:?}]", node.endpoint())).unwrap();
+    config.insert_json5("scouting/multicast/enabled", "false").unwrap();
+    config.insert_json5("timestamping/enabled", "true").unwrap();
+    let robot = zenoh::open(config).await.unwrap();
+    await_capture(&robot, "fleet").await;
+    let declare = |key| robot.declare_publisher(key).cache(CacheConfig::default()).publisher_detection();
+    let (map, pose) = (declare("fleet/map").await.unwrap(), declare("fleet/pose").await.unwrap());
+    map.put("deleted by an operator").await.unwrap();
+    until(&robot, "fleet/map", |answers| !answers.samples.is_empty()).await;
+    node.done(&["delete", "fleet/map"]);
+    node.refused(&["get", "fleet/map"]);
+
+    node.terminate();
+    pose.put("published meanwhile").await.unwrap();
+    block_in_place(|| node.restart());
+    let reader = session(node.endpoint()).await;
+    until(&reader, "fleet/pose", |answers| !answers.samples.is_empty()).await;
+    node.done(&["put", "fleet/later", "x"]);
+    assert!(ask(&reader, "fleet/map", None).await.samples.is_empty());
+    map.put("new").await.unwrap();
+    eventually("a new sample is stored", async || values(&reader, "fleet/*").await.len() == 3).await;
+}
