@@ -59,7 +59,8 @@ class Load:
 
     def write(self, number: int) -> None:
         self.grid.collection("things").put_many({f"thing{random.randrange(1000)}": os.urandom(8192) for _ in range(4)})
-        self.grid.collection("things").put(f"session{number}", "online", ttl=30)
+        # So many keys fill the caches of the partitions within the first quarter.
+        self.grid.collection("things").put_many({f"session{number}-{key}": "online" for key in range(8)}, ttl=30)
         self.grid.collection("twins").put(f"twin{number % 100}", {"seen": number})
         self.grid.session.put(f"tank/{number % 20}", str(number))
 
@@ -126,7 +127,9 @@ def measure(nodes: list[Node]) -> list[int]:
     for node in nodes:
         process = psutil.Process(node.pid)
         series = sum(line[:1].isalpha() for line in node.http("/metrics").splitlines())
-        memory, disk = process.memory_info().rss >> 20, disk_bytes(node.directory / "data") >> 20
+        # The kernel evicts the pages of the program's file, which would hide a leak.
+        pages = process.memory_info()
+        memory, disk = (pages.rss - pages.shared) >> 20, disk_bytes(node.directory / "data") >> 20
         each.append((memory, process.num_threads(), process.num_fds(), disk, series))
     return [sum(column) for column in zip(*each, strict=True)]
 

@@ -13,6 +13,7 @@
 
 mod answering;
 mod backlog;
+mod delete_marks;
 mod deletes;
 mod earlier;
 mod earlier_names;

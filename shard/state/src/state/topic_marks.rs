@@ -1,5 +1,5 @@
 //! What a partition remembers of a ROS topic beyond its messages. There are few topics, so no mark is ever removed.
-//! The delete of any other captured key is marked too if its publisher still has the value.
+//! The serving replica also marks a bounded number of deletes of other captured keys.
 //!
 //! A mark is a commit time, under `x`, a letter for its kind, and the key of the value's row.
 

@@ -1,6 +1,7 @@
 //! Samples whose order a replica cannot know: it keeps the newer value where it can tell, and otherwise reports the key.
 
 use odgm_harness::{Cluster, Node, Setup, eventually};
+use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::task::block_in_place;
 use zenoh_ext::{AdvancedPublisherBuilderExt, CacheConfig};
 
@@ -63,9 +64,10 @@ async fn the_samples_that_waited_for_a_paused_divergent_replica_do_not_replace_n
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_value_does_not_return_from_a_cache_without_a_history() {
     let mut node = Node::start_with(None, &[&collections("events: {enabled: false}")]);
+    let link = TcpProxy::to(node.endpoint());
     let mut config = zenoh::Config::default();
     config.insert_json5("mode", r#""client""#).unwrap();
-    config.insert_json5("connect/endpoints", &format!("[{:?}]", node.endpoint())).unwrap();
+    config.insert_json5("connect/endpoints", &format!("[{:?}]", link.endpoint())).unwrap();
     config.insert_json5("scouting/multicast/enabled", "false").unwrap();
     config.insert_json5("timestamping/enabled", "true").unwrap();
     let robot = zenoh::open(config).await.unwrap();
@@ -74,12 +76,20 @@ async fn a_deleted_value_does_not_return_from_a_cache_without_a_history() {
     let (map, pose) = (declare("fleet/map").await.unwrap(), declare("fleet/pose").await.unwrap());
     map.put("deleted by an operator").await.unwrap();
     until(&robot, "fleet/map", |answers| !answers.samples.is_empty()).await;
+    // The robot is offline during the delete, and the node has restarted since it left.
+    link.there().close();
+    link.back().close();
+    node.done(&["put", "fleet/later", "x"]);
+    node.terminate();
+    block_in_place(|| node.restart());
     node.done(&["delete", "fleet/map"]);
     node.refused(&["get", "fleet/map"]);
 
     node.terminate();
     pose.put("published meanwhile").await.unwrap();
     block_in_place(|| node.restart());
+    link.there().restore();
+    link.back().restore();
     let reader = session(node.endpoint()).await;
     until(&reader, "fleet/pose", |answers| !answers.samples.is_empty()).await;
     node.done(&["put", "fleet/later", "x"]);

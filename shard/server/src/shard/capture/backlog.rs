@@ -296,9 +296,12 @@ impl Backlog {
                 state.quiet_until = now + every;
             }
             let is_inherited = self.serving_since.is_none_or(|since| sample.arrival.uptime <= since);
+            // A wildcard changes no key that has no value yet.
+            let fingerprint = (!sample.is_expanded()).then_some(sample.fingerprint);
             Some(Taken {
                 arrived: sample.arrival.uptime,
-                is_unordered: sample.is_unordered || (is_inherited && self.unmatched.contains(&sample.key)),
+                is_unordered: sample.is_unordered
+                    || (is_inherited && self.unmatched.contains(&sample.key, fingerprint)),
                 number,
                 step: sample.step(),
                 is_expanded: sample.is_expanded(),

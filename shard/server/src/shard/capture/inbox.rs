@@ -15,6 +15,7 @@ use odgm_transport::session::Query;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::backlog::{Backlog, Number};
+use super::delete_marks::DeleteMarks;
 use super::deletes::{DeletedKeys, RecentDeletes};
 use super::earlier_names::Earlier;
 use super::probes::Probes;
@@ -100,12 +101,13 @@ pub struct CaptureInbox {
     pub(super) captures: watch::Sender<Vec<Arc<Capture>>>,
     /// Notified when there is new work.
     pub(super) filled: Notify,
-    /// Notified when a sample may have to be recovered.
+    /// Notified when a sample may have to be recovered, or a delete marked.
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
     pub(super) unordered: Unordered,
     pub(super) probes: Probes,
     pub(super) deletes: RecentDeletes,
+    pub(super) delete_marks: DeleteMarks,
     deleted: DeletedKeys,
     publishers: Mutex<Publishers>,
     budgets: Budgets,
@@ -129,6 +131,7 @@ impl CaptureInbox {
             unordered: Unordered::default(),
             probes: Probes::default(),
             deletes: RecentDeletes::default(),
+            delete_marks: DeleteMarks::default(),
             deleted: DeletedKeys::default(),
             publishers: Mutex::default(),
             budgets,

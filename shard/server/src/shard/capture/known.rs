@@ -8,14 +8,16 @@ use odgm_shard_protocol::model::{TopicMark, series};
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_storage::data::Direction;
 
+use super::delete_marks;
 use super::publishers::Published;
 use super::rmw::Attachment;
-use super::sample::{HOLD, SEARCHED_CHANGES, fingerprint};
+use super::sample::{SEARCHED_CHANGES, fingerprint};
 use crate::Result;
 use crate::cluster::capture::Capture;
 use crate::runtime::ntp64;
 use crate::shard::retention::is_unset;
 use crate::state::series::{SampleReader, entries_of};
+use crate::state::topic_marks::is_topic;
 use crate::state::{ChangeKind, ObjectView};
 
 /// Number of stored samples of a series, beyond the number of cached ones, that are compared by value.
@@ -52,7 +54,6 @@ impl Verdict {
         match (self, deleted) {
             (Verdict::New, Some(deleted)) => Verdict::NewIfAfter(deleted),
             (Verdict::NewIfAfter(changed), Some(deleted)) => Verdict::NewIfAfter(changed.max(deleted)),
-            (Verdict::Unordered { unless_after: Some(_) }, Some(deleted)) => Verdict::NewIfAfter(deleted),
             _ => self,
         }
     }
@@ -76,8 +77,8 @@ struct Past {
     unknown_until: u64,
     /// The time up to which a stored sample would have expired by now.
     expired_until: u64,
-    /// The time from which the delete of a key would have met its publisher, and be marked.
-    recent: u64,
+    /// Whether a key without a value was deleted: `None` if the partition may lack that mark.
+    was_deleted: Option<bool>,
 }
 
 impl Past {
@@ -109,11 +110,18 @@ impl Past {
         if self.unknown_until == 0 {
             return Verdict::New;
         }
+        let Some(changed) = self.changed else {
+            return match (self.was_deleted, sample.time) {
+                (Some(false), _) | (Some(true), Some(_)) => Verdict::New,
+                (_, time) => Verdict::Unordered {
+                    unless_after: time.and(Some(self.unknown_until)).filter(|it| *it < u64::MAX),
+                },
+            };
+        };
         // A sample is new if it follows the last change, or if the history would have it.
-        let last = self.changed.map_or(self.recent, |changed| changed.saturating_sub(ntp64(AGE_ERROR)));
-        let known = last.min(self.unknown_until);
+        let known = changed.saturating_sub(ntp64(AGE_ERROR)).min(self.unknown_until);
         match sample.time {
-            Some(time) if self.changed.is_some() && !is_unset(time) => Verdict::NewIfAfter(known),
+            Some(time) if !is_unset(time) => Verdict::NewIfAfter(known),
             time => Verdict::Unordered { unless_after: time.and(Some(known)) },
         }
     }
@@ -141,8 +149,9 @@ pub(super) fn judge(
     }
     let current = samples.iter().rposition(|sample| sample.value == value).zip(changed);
     let expired_until = capture.ttl.map_or(0, |ttl| now.saturating_sub(ntp64(ttl)));
-    let recent = now.saturating_sub(ntp64(HOLD));
-    let mut past = Past { value, changed, expired_until, recent, ..Past::default() };
+    let is_known = deleted.is_some() || value.is_some() || is_topic(key) || !delete_marks::is_full(view)?;
+    let was_deleted = is_known.then_some(deleted.is_some());
+    let mut past = Past { value, changed, expired_until, was_deleted, ..Past::default() };
     past.unknown_until = if view.revision() == 0 { 0 } else { u64::MAX };
     for change in view.changes(1, view.revision(), Direction::Backward).take(SEARCHED_CHANGES) {
         let change = change?;
@@ -269,11 +278,17 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_of_an_absent_key_from_before_the_history_is_reported_unless_its_delete_is_marked() {
-        let past = Past { unknown_until: day(1000), recent: day(1001), ..Past::default() };
-        let judge = |time| past.judge(&Published { value: text("on"), time, ..Published::default() });
-        assert_eq!(judge(Some(day(999))), Unordered { unless_after: Some(day(1000)) });
-        assert_eq!(judge(Some(day(999))).after(Some(7)), NewIfAfter(7));
-        assert_eq!(judge(None).after(Some(7)), Unordered { unless_after: None });
+    fn a_sample_of_an_absent_key_from_before_the_history_is_reported_only_if_the_marks_cannot_decide() {
+        let cases = [
+            (Some(false), None, New),
+            (Some(true), Some(day(999)), NewIfAfter(7)),
+            (Some(true), None, Unordered { unless_after: None }),
+            (None, Some(day(999)), Unordered { unless_after: Some(day(1000)) }),
+        ];
+        for (was_deleted, time, verdict) in cases {
+            let past = Past { unknown_until: day(1000), was_deleted, ..Past::default() };
+            let judged = past.judge(&Published { value: text("on"), time, ..Published::default() });
+            assert_eq!(judged.after((was_deleted == Some(true)).then_some(7)), verdict);
+        }
     }
 }

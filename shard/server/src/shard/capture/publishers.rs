@@ -97,8 +97,6 @@ pub(super) struct Publishers {
     is_serving: bool,
     /// The keys with tokens that the serving replica has not taken note of.
     announced: BTreeSet<ObjectKey>,
-    /// The deletes that the serving replica has yet to mark, with their commit times.
-    deleted: BTreeMap<ObjectKey, u64>,
     /// The publishers since the last were forgotten.
     added: usize,
 }
@@ -306,15 +304,6 @@ impl Publishers {
     /// Returns some of the keys whose tokens have appeared, each once.
     pub(super) fn take_announced(&mut self, most: usize) -> Vec<ObjectKey> {
         std::iter::from_fn(|| self.announced.pop_first()).take(most).collect()
-    }
-
-    pub(super) fn note_deleted(&mut self, key: ObjectKey, time: u64) {
-        self.deleted.insert(key, time);
-    }
-
-    /// Returns some of the deletes that were noted, each once.
-    pub(super) fn take_deleted(&mut self, most: usize) -> Vec<(ObjectKey, u64)> {
-        std::iter::from_fn(|| self.deleted.pop_first()).take(most).collect()
     }
 
     pub(super) fn retain(&mut self, is_captured: impl Fn(&ObjectKey) -> bool) {

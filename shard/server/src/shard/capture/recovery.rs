@@ -17,6 +17,7 @@ use odgm_transport::session::{Call, PublisherId, Sample, Source};
 use odgm_transport::{KeyExpr, Session};
 use tokio::sync::oneshot;
 
+use super::delete_marks;
 use super::inbox::{CaptureInbox, writing_role};
 use super::known::{Verdict, judge};
 use super::probes::REPLY_TIMEOUT;
@@ -51,10 +52,15 @@ pub(super) struct Recovery<R: Runtime> {
 impl<R: Runtime> Recovery<R> {
     /// Runs until the replica has stopped.
     pub(super) async fn run(self) {
+        let state = self.handler.state.clone();
+        if R::blocking(move || state.view().topic_marks().is_ok_and(|marks| !marks.is_empty())).await {
+            self.inbox.delete_marks.begin();
+        }
         // Most captures never see an advanced publisher.
-        while self.inbox.publishers().is_empty() {
+        while self.inbox.publishers().is_empty() && self.inbox.delete_marks.is_empty() {
             self.inbox.missed.notified().await;
         }
+        self.inbox.delete_marks.begin();
         let (mut status, mut limits) = (self.handler.state.status(), self.handler.limits.clone());
         // A sample that was rejected may fit the new limits.
         let admission = |limits: &Limits| {
@@ -96,7 +102,7 @@ impl<R: Runtime> Recovery<R> {
             }
             if marking.is_empty() {
                 let keys = self.inbox.publishers().take_announced(MARKED_KEYS);
-                let deleted = self.inbox.publishers().take_deleted(MARKED_KEYS);
+                let deleted = self.inbox.delete_marks.take(MARKED_KEYS);
                 let has_work = !keys.is_empty() || !deleted.is_empty();
                 marking.extend(has_work.then(|| join(self.mark_latched(keys), self.mark_deleted(deleted))));
             }
@@ -146,8 +152,10 @@ impl<R: Runtime> Recovery<R> {
         self.inbox.offer_replies(&capture, &key, &requests, replies);
     }
 
-    /// In ROS, only a `transient_local` publisher has a token.
+    /// In ROS, only a `transient_local` publisher has a token. Any other key is marked only if it is the first, by which
+    /// the partition remembers that its deletes need marks.
     async fn mark_latched(&self, mut keys: Vec<ObjectKey>) {
+        let first = keys.first().cloned();
         keys.retain(|key| self.inbox.capture_of(key).is_some_and(|(_, name)| rmw::is_topic(&name)));
         if self.handler.formats.load(Ordering::Relaxed) < TOPIC_MARKS {
             return;
@@ -156,6 +164,9 @@ impl<R: Runtime> Recovery<R> {
         let unmarked = R::seldom_blocking(move || {
             let view = state.view();
             keys.retain(|key| matches!(view.topic_mark(TopicMark::Latched, key), Ok(None)));
+            keys.extend(
+                first.filter(|_| keys.is_empty() && view.topic_marks().is_ok_and(|all| all.is_empty())),
+            );
             keys
         })
         .await;
@@ -169,15 +180,19 @@ impl<R: Runtime> Recovery<R> {
     }
 
     /// Remembers deletes for longer than the history does.
-    async fn mark_deleted(&self, deleted: Vec<(ObjectKey, u64)>) {
-        if deleted.is_empty() || self.handler.formats.load(Ordering::Relaxed) < TOPIC_MARKS {
+    async fn mark_deleted(&self, marks: Vec<MarkedTopic>) {
+        if marks.is_empty() || self.handler.formats.load(Ordering::Relaxed) < TOPIC_MARKS {
             return;
         }
-        let marks =
-            deleted.into_iter().map(|(key, time)| MarkedTopic { key, mark: TopicMark::Deleted, time });
-        let operation = Operation::Upkeep(Upkeep::AdoptTopics(marks.collect()));
+        let operation = Operation::Upkeep(Upkeep::AdoptTopics(marks.clone()));
         if let Err(error) = self.handler.state.write(Command { rid: None, operation }).await {
             tracing::debug!(%error, "failed to mark keys as deleted");
+            marks.into_iter().for_each(|mark| self.inbox.delete_marks.add(mark.key, mark.time, true));
+            return R::sleep(RETRY_DELAY).await;
+        }
+        let state = self.handler.state.clone();
+        if R::blocking(move || delete_marks::is_full(&state.view())).await.unwrap_or(false) {
+            self.inbox.delete_marks.set_full();
         }
     }
 

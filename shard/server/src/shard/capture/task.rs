@@ -144,6 +144,10 @@ impl<R: Runtime> CaptureTask<R> {
                 _ => {}
             }
             let is_resuming = self.handler.state.is_stale(now.saturating_sub(RESUMING));
+            if is_resuming {
+                // Its own clients could reach no other replica.
+                self.last_served = Some(now);
+            }
             let samples = match role {
                 _ if is_resuming => Vec::new(),
                 Role::Serving => self.take_due(now).await,

@@ -97,7 +97,7 @@ impl Backlog {
             state.early.clear();
             self.unmatched.remove(&change.key);
         } else if change.may_follow_sample {
-            self.unmatched.insert(&change.key, now);
+            self.unmatched.insert(&change.key, change.fingerprint, now);
         }
         state.is_last_early = false;
         if let Some(fingerprint) = change.fingerprint.filter(|_| !has_arrived && self.early < MAX_EARLY) {

@@ -193,12 +193,8 @@ impl Ahead {
     /// Returns the number of held samples.
     fn receive(&mut self, seconds: u64) -> usize {
         let (key, uptime) = (self.capture.stored_key("fleet/door").unwrap(), Duration::from_secs(seconds));
-        self.backlog.add(HeldSample::new(
-            &self.capture,
-            key,
-            Some(value("open")),
-            Arrival { uptime, wall: 2 },
-        ));
+        let sample = HeldSample::new(&self.capture, key, Some(value("open")), Arrival { uptime, wall: 2 });
+        self.backlog.add(HeldSample { reservation: Budget::new(1).reserve(1), ..sample });
         self.backlog.len()
     }
 }
@@ -242,18 +238,25 @@ fn a_held_sample_is_unordered_if_it_arrived_soon_after_a_change_that_it_may_prec
 }
 
 #[test]
-fn a_sample_that_follows_a_matched_one_is_ordered_even_if_the_change_came_first() {
-    let mut follower = Ahead::by(0);
-    let change = AppliedChange {
-        key: follower.capture.stored_key("fleet/door").unwrap(),
-        fingerprint: Some(fingerprint(Some(&value("open")))),
-        origin: Origin::Sample,
-        is_delete: false,
-        time: 1,
-        committed_by: None,
-        may_follow_sample: true,
-    };
-    follower.backlog.confirm(change, ARRIVAL.uptime);
-    assert_eq!([1, 2].map(|seconds| follower.receive(seconds)), [0, 1]);
-    assert!(!follower.backlog.take_due(Duration::MAX, Duration::from_secs(2), |_| true)[0].is_unordered);
+fn a_sample_is_ordered_after_a_change_that_was_matched_or_has_another_value() {
+    // The value of the change, the arrivals of samples with the value `open`, and whether the last is unordered.
+    for (changed, arrivals, is_unordered) in
+        [("open", &[1, 2][..], false), ("shut", &[9], false), ("open", &[9], true)]
+    {
+        let mut follower = Ahead::by(0);
+        let change = AppliedChange {
+            key: follower.capture.stored_key("fleet/door").unwrap(),
+            fingerprint: Some(fingerprint(Some(&value(changed)))),
+            origin: Origin::Sample,
+            is_delete: false,
+            time: 1,
+            committed_by: None,
+            may_follow_sample: true,
+        };
+        follower.backlog.confirm(change, ARRIVAL.uptime);
+        (1..=arrivals[0]).for_each(|now| _ = follower.backlog.sweep(Duration::from_secs(now), Duration::MAX));
+        arrivals.iter().for_each(|seconds| _ = follower.receive(*seconds));
+        let taken = follower.backlog.take_due(Duration::MAX, Duration::from_secs(9), |_| true);
+        assert_eq!(Vec::from_iter(taken.iter().map(|it| it.is_unordered)), [is_unordered], "{changed}");
+    }
 }

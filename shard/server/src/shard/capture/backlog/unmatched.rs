@@ -1,7 +1,7 @@
 //! The keys whose last change does not belong to a sample that this replica has received. A sample that it holds for
-//! such a key may precede that change, and only have arrived late.
+//! such a key may only have arrived late, if it equals one of those changes or a command made one of them.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
@@ -14,24 +14,26 @@ const MAX_KEYS: usize = 1 << 17;
 
 #[derive(Debug, Default)]
 pub(super) struct Unmatched {
-    /// The hashes of the keys in the current period, and in the one before.
+    /// The current period, and the one before.
     periods: [Period; 2],
     began: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Period {
-    keys: HashSet<u64>,
+    /// For the hash of each key, the [`bits`] of its changes.
+    keys: HashMap<u64, u64>,
     is_full: bool,
 }
 
 impl Unmatched {
-    pub(super) fn insert(&mut self, key: &ObjectKey, now: Duration) {
+    /// The change of a command has no fingerprint.
+    pub(super) fn insert(&mut self, key: &ObjectKey, fingerprint: Option<u64>, now: Duration) {
         self.advance(now);
         let current = &mut self.periods[0];
         current.is_full |= current.keys.len() == MAX_KEYS;
         if !current.is_full {
-            current.keys.insert(hash(key));
+            *current.keys.entry(hash(key)).or_default() |= bits(fingerprint);
         }
     }
 
@@ -41,8 +43,11 @@ impl Unmatched {
         }
     }
 
-    pub(super) fn contains(&self, key: &ObjectKey) -> bool {
-        self.periods.iter().any(|period| period.is_full || period.keys.contains(&hash(key)))
+    /// Without a fingerprint, any change of the key counts.
+    pub(super) fn contains(&self, key: &ObjectKey, fingerprint: Option<u64>) -> bool {
+        let has_bit =
+            |period: &Period| period.keys.get(&hash(key)).is_some_and(|it| it & bits(fingerprint) != 0);
+        self.periods.iter().any(|period| period.is_full || has_bit(period))
     }
 
     /// Forgets the changes that are too old to follow a sample that is still on its way.
@@ -58,4 +63,9 @@ impl Unmatched {
 
 fn hash(key: &ObjectKey) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
+}
+
+/// Returns one bit for a fingerprint, or else all.
+fn bits(fingerprint: Option<u64>) -> u64 {
+    fingerprint.map_or(u64::MAX, |fingerprint| 1 << (fingerprint % 64))
 }

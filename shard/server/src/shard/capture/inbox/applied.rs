@@ -20,36 +20,41 @@ use crate::state::{Change, ChangeKind, Origin};
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
 /// A wall clock that is further ahead of log time cannot order samples.
 const CLOCK_AHEAD: Duration = Duration::from_millis(500);
+/// A node refuses writes for at least a second after a pause. A sample that arrived this long before the end of that
+/// time was in its sockets, while a later one is more likely to be new.
+const SURELY_WAITED: Duration = Duration::from_millis(850);
 
 impl CaptureInbox {
     /// After a pause, the changes of other replicas replace the samples that may have waited in the sockets.
-    fn release_stale(&self, changes: &[Change], role: Role, now: Duration) {
+    fn release_stale(&self, changes: &[Change], now: Duration) {
         let Some(state) = self.state().filter(|state| state.is_stale(now.saturating_sub(RESUMING))) else {
             return;
         };
         let backlog = &mut self.lock().backlog;
         for change in changes {
             backlog.limit_wildcards(change.time.saturating_sub(1));
-            let last = backlog.release_stale(&change.key, |arrived| state.is_stale(arrived));
+            let last = backlog.release_stale(&change.key, |arrived| state.is_stale(arrived + SURELY_WAITED));
             // The publisher may be connected only to this node.
-            if role == Role::Serving && last.is_some_and(|last| last != fingerprint(value_of(change))) {
+            if last.is_some_and(|last| last != fingerprint(value_of(change))) {
                 self.unordered.insert(change.key.clone(), now);
             }
         }
     }
 
-    /// Has the deletes of commands marked where a publisher still caches the value. The state marks ROS topics itself,
-    /// and the TTL of a capture outdates a cached value without a mark.
+    /// Has deletes marked, because the cache of a publisher may still have the value. The state marks ROS topics itself.
     fn note_deletes(&self, changes: &[Change]) {
-        let is_by_command = |it: &&Change| it.kind == ChangeKind::Delete && it.origin == Origin::Command;
-        for Change { key, time, .. } in changes.iter().filter(is_by_command) {
-            let mut publishers = self.publishers();
-            if publishers.has_token(key)
-                && !is_topic(key)
-                && self.capture_of(key).is_some_and(|(capture, _)| capture.ttl.is_none())
-                && !self.lock().backlog.delays(std::slice::from_ref(key), Number::MAX)
+        let is_marked = |it: &&Change| it.kind == ChangeKind::Delete && !is_topic(&it.key);
+        for Change { key, time, origin, .. } in changes.iter().filter(is_marked) {
+            let is_announced = self.publishers().has_token(key);
+            if (is_announced || self.delete_marks.has_space())
+                && let Some((capture, _)) = self.capture_of(key)
             {
-                publishers.note_deleted(key.clone(), *time);
+                // Neither an expiry nor the delete of the publisher itself needs a mark.
+                let is_needed = is_announced
+                    && *origin == Origin::Command
+                    && capture.ttl.is_none()
+                    && !self.lock().backlog.delays(std::slice::from_ref(key), Number::MAX);
+                self.delete_marks.add(key.clone(), *time, is_needed);
                 self.missed.notify_one();
             }
         }
@@ -71,10 +76,8 @@ impl CaptureInbox {
         self.withdrawn.apply(changes, held_key);
         if !is_series {
             self.unordered.apply(changes);
-            self.release_stale(changes, role, now);
-            if is_serving {
-                self.note_deletes(changes);
-            }
+            self.release_stale(changes, now);
+            self.note_deletes(changes);
             let deletes = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
             self.deleted.add(deletes.map(|change| change.key.clone()), now);
         }
