@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// The same, while a caller is waiting for the node to become ready.
 const AWAITED_INTERVAL: Duration = Duration::from_millis(20);
 /// Added to the interval for each replica, because a round visits all of them.
-const PER_REPLICA: Duration = Duration::from_millis(1);
+const PER_REPLICA: Duration = Duration::from_millis(2);
 /// Upper limit of the interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn the_tick_slows_down_with_the_number_of_replicas() {
         let millis = [0, 4, 400, 1000, usize::MAX].map(|replicas| interval(INTERVAL, replicas).as_millis());
-        assert_eq!(millis, [100, 104, 500, 1000, 1000]);
+        assert_eq!(millis, [100, 108, 900, 1000, 1000]);
     }
 
     #[test]
