@@ -1,6 +1,6 @@
 //! Samples whose order a replica cannot know: it keeps the newer value where it can tell, and otherwise reports the key.
 
-use odgm_harness::{Cluster, Node, Setup, eventually};
+use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually};
 use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::task::block_in_place;
 use zenoh_ext::{AdvancedPublisherBuilderExt, CacheConfig};
@@ -59,6 +59,30 @@ async fn the_samples_that_waited_for_a_paused_divergent_replica_do_not_replace_n
     until(&reader, "fleet/door", |answers| answers.samples.iter().map(super::text).eq(["newer"])).await;
     eventually("the guess is reported", async || cluster[paused].fetch("/status").contains("is unknown"))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_only_a_resuming_follower_receives_is_stored_or_reported() {
+    let mut cluster =
+        Cluster::prepare(&Setup { settings: vec![collections("replication: mst")], ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Clients]);
+    block_in_place(|| cluster.restart());
+    let serving = cluster.await_serving("fleet");
+    let paused = (serving + 1) % 3;
+    let client = session(cluster[paused].endpoint()).await;
+    await_capture(&client, "fleet").await;
+    cluster[paused].freeze();
+    wires.cut_off(&[paused]);
+    let absence = format!("absent nodes: odgm-{paused}");
+    eventually("the node is absent", async || cluster[serving].fetch("/status").contains(&absence)).await;
+    cluster[serving].done(&["put", "fleet/door", "older"]);
+    cluster[paused].thaw();
+    eventually("the node resumes", async || cluster[paused].log().contains("resumed after a pause")).await;
+    put(&client, "fleet/door", "newer").await;
+    eventually("the sample is stored or reported", async || {
+        reports(&cluster[paused], "fleet/door") || cluster[serving].done(&["get", "fleet/door"]) == "newer"
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,10 +25,11 @@ const CLOCK_AHEAD: Duration = Duration::from_millis(500);
 const SURELY_WAITED: Duration = Duration::from_millis(850);
 
 impl CaptureInbox {
-    /// After a pause, the changes of other replicas replace the samples that may have waited in the sockets.
-    fn release_stale(&self, changes: &[Change], now: Duration) {
+    /// After a pause, the changes of other replicas replace the samples that may have waited in the sockets. Returns
+    /// whether the replica is resuming from one.
+    fn release_stale(&self, changes: &[Change], now: Duration) -> bool {
         let Some(state) = self.state().filter(|state| state.is_stale(now.saturating_sub(RESUMING))) else {
-            return;
+            return false;
         };
         let backlog = &mut self.lock().backlog;
         for change in changes {
@@ -39,6 +40,7 @@ impl CaptureInbox {
                 self.unordered.insert(change.key.clone(), now);
             }
         }
+        true
     }
 
     /// Has deletes marked, because the cache of a publisher may still have the value. The state marks ROS topics itself.
@@ -76,11 +78,11 @@ impl CaptureInbox {
         self.withdrawn.apply(changes, held_key);
         if !is_series {
             self.unordered.apply(changes);
-            self.release_stale(changes, now);
             self.note_deletes(changes);
             let deletes = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
             self.deleted.add(deletes.map(|change| change.key.clone()), now);
         }
+        let is_resuming = !is_series && self.release_stale(changes, now);
         let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
         let (replay, mut received) = (self.replay(), self.lock());
         if is_marked {
@@ -118,11 +120,17 @@ impl CaptureInbox {
             let value = value_of(change);
             let fingerprint = (change.origin != Origin::Command || !is_marked).then(|| fingerprint(value));
             let age = Duration::from_micros(unix_us(replay.log_time.saturating_sub(change.time)));
+            let committed_by = if is_resuming {
+                // The time of a merged change is that of the merge, which says nothing about the samples since the pause.
+                Some(Duration::ZERO)
+            } else {
+                (is_wall_ahead && fingerprint.is_none() && role == Role::Following)
+                    .then(|| now.saturating_sub(age))
+            };
             let applied = AppliedChange {
                 key: held_key(&change.key),
                 origin: change.origin,
-                committed_by: (is_wall_ahead && fingerprint.is_none() && role == Role::Following)
-                    .then(|| now.saturating_sub(age)),
+                committed_by,
                 is_delete: value.is_none(),
                 fingerprint,
                 time: change.time,
