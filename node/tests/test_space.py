@@ -147,10 +147,18 @@ def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: P
                 things.put(f"tile{number}", last := os.urandom(MIB // 2))
             return last
 
+        def has_freed_its_garbage() -> bool:
+            """Otherwise it could free enough space for a second copy later."""
+            fill(disk, 40)
+            sizes = subprocess.run(["du", "-smc", "log", "shards"], cwd=disk / "data", capture_output=True, check=False)
+            return int(sizes.stdout.split()[-2]) < 140
+
         write()
+        until(has_freed_its_garbage)
         small.stop()
         last = write()
-        fill(disk, 40)
+        (disk / "other").unlink()
+        fill(disk, 80)
         assert not [file for node in others for file in node.directory.glob("data/shards/1-*/snapshots/*")]
         others[0].run("shard", "snapshot", "things/0")
         with small:
