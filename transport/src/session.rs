@@ -316,10 +316,10 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
-    /// Returns the longest round trip to a peer or router that is no node, or 0 if that is unknown. For so long after a
-    /// declaration, messages can arrive that were routed without it.
-    fn routing_delay(&self) -> Duration {
-        Duration::ZERO
+    /// Returns the longest round trip to a peer or router that is no node, as measured when it connected, or `None` if
+    /// there is no such connection. For so long after a declaration, messages can arrive that were routed without it.
+    fn routing_delay(&self) -> Option<Duration> {
+        None
     }
 
     /// Returns whether sending may block the thread for seconds: true for a real network, false for a

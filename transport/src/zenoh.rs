@@ -596,7 +596,7 @@ impl Session for ZenohSession {
         transports.iter().filter(|(_, it)| it.get_links().is_ok_and(|links| !links.is_empty())).count()
     }
 
-    fn routing_delay(&self) -> std::time::Duration {
+    fn routing_delay(&self) -> Option<std::time::Duration> {
         connected::routing_delay(&self.links, self.tunnels.origins())
     }
 

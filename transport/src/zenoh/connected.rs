@@ -20,12 +20,12 @@ pub(super) fn clients(links: &TransportGuard, origins: &Origins) -> Vec<Connecte
     described.filter(|client| !is_node(client)).collect()
 }
 
-/// Returns the longest round trip to a relayed peer or router that is no node.
-pub(super) fn routing_delay(links: &TransportGuard, origins: &Origins) -> Duration {
+/// See [`Session::routing_delay`](crate::Session::routing_delay). Only the relay measures round trips.
+pub(super) fn routing_delay(links: &TransportGuard, origins: &Origins) -> Option<Duration> {
     let transports = links.without_nodes();
     let peers = transports.iter().filter_map(|(transport, _)| transport.get_peer().ok());
     let routing = peers.filter(|peer| peer.whatami != WhatAmI::Client);
-    routing.filter_map(|peer| Some(origins.get(peer.zid)?.round_trip)).max().unwrap_or_default()
+    routing.map(|peer| origins.get(peer.zid).map_or(Duration::ZERO, |origin| origin.round_trip)).max()
 }
 
 /// Returns `None` if the transport has closed.

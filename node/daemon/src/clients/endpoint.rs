@@ -389,10 +389,10 @@ impl Session for ClientEndpoint {
         self.dialer.iter().chain([&listener]).try_for_each(|it| it.query_cache(call.clone(), handler.clone()))
     }
 
-    fn routing_delay(&self) -> std::time::Duration {
+    fn routing_delay(&self) -> Option<std::time::Duration> {
         match self.listener() {
             Listener::Open(session) => session.routing_delay(),
-            _ => std::time::Duration::ZERO,
+            _ => None,
         }
     }
 

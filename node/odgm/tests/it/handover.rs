@@ -90,11 +90,25 @@ async fn a_watch_and_a_caller_that_waits_for_a_lock_resume_after_transfers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_behind_a_slow_link_loses_no_plain_put_in_a_transfer() {
+    transfer_beside_a_slow_peer(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_whose_link_has_become_slow_loses_no_plain_put_in_a_transfer() {
+    transfer_beside_a_slow_peer(false).await;
+}
+
+async fn transfer_beside_a_slow_peer(is_slow_at_first: bool) {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let leader = cluster.await_serving("default");
     let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
-    let ways = links.iter().flat_map(|link| [link.there(), link.back()]);
-    ways.for_each(|way| way.delay(Duration::from_millis(150)));
+    let slow_down = || {
+        let ways = links.iter().flat_map(|link| [link.there(), link.back()]);
+        ways.for_each(|way| way.delay(Duration::from_millis(150)));
+    };
+    if is_slow_at_first {
+        slow_down();
+    }
     let mut config = zenoh::Config::default();
     let endpoints = Vec::from_iter(links.iter().map(TcpProxy::endpoint));
     config.insert_json5("connect/endpoints", &format!("{endpoints:?}")).unwrap();
@@ -103,7 +117,10 @@ async fn a_peer_behind_a_slow_link_loses_no_plain_put_in_a_transfer() {
     let (peer, stop) = (zenoh::open(config).await.unwrap(), Arc::new(AtomicBool::new(false)));
     eventually("all nodes are connected", async || peer.info().peers_zid().await.count() == 3).await;
     zenoh_client::until(&peer, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
+    slow_down();
     let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
+    let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();
+    odgm_harness::until("the first put is applied", || revision() > 0);
 
     for step in 1..=2 {
         let to = format!("odgm-{}", (leader + step) % 3);
@@ -111,6 +128,5 @@ async fn a_peer_behind_a_slow_link_loses_no_plain_put_in_a_transfer() {
     }
     stop.store(true, Ordering::Relaxed);
     let published = publishing.await.unwrap();
-    let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();
     odgm_harness::until("all puts are applied", || revision() == published);
 }

@@ -7,6 +7,7 @@ use openraft_rt::Instant as _;
 
 use super::ObjectShard;
 
+use super::handover::routing_wait;
 use super::intake::Intake;
 use crate::replication::Role;
 use crate::runtime::Runtime;
@@ -69,9 +70,10 @@ impl<R: Runtime> ObjectShard<R> {
 }
 
 impl<R: Runtime> Departure<R> {
-    /// See [`Session::routing_delay`](odgm_transport::Session::routing_delay).
-    pub(crate) fn routing_delay(&self) -> Duration {
-        self.shard.session.routing_delay()
+    /// See [`routing_wait`].
+    pub(crate) fn routing_wait(&self) -> Duration {
+        let has_plain_puts = self.intake.upgrade().is_some_and(|intake| intake.has_received_samples());
+        routing_wait(self.shard.session.routing_delay(), has_plain_puts)
     }
 
     /// Stops accepting requests for the rest of the term, which the caller must end, and waits for the accepted

@@ -20,8 +20,6 @@ use crate::{Error, Result};
 /// Time for the successor's declarations to reach routers and peers, in addition to the round trips to them and between
 /// nodes.
 const PROPAGATION: Duration = Duration::from_millis(50);
-/// The longest wait for a router or peer. The successor holds all requests meanwhile.
-const MAX_ROUTING_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which the candidates are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long they are asked, in addition to the time in which they may still be draining after a transfer.
@@ -99,8 +97,7 @@ async fn hand_over<R: Runtime>(
     let (group, term, links) = (raft.group(), departure.term, raft.router.links());
     // Every node sends to the successor by now. What it has sent to this replica alone must arrive first.
     let propagated = async {
-        // A round trip varies, and was measured only once.
-        R::sleep(PROPAGATION + MAX_ROUTING_DELAY.min(2 * departure.routing_delay())).await;
+        R::sleep(PROPAGATION + departure.routing_wait()).await;
         round_trip(links).await;
     };
     // Closing is final, so the successor must first prove that it stores entries.
