@@ -58,15 +58,14 @@ impl Registries {
 
     /// Drops the series of deleted collections, and moves the samples of histograms to their buckets.
     pub(super) fn run_upkeep(&self) {
-        {
-            // While this is locked, no shard of a new collection can register in a registry that is being dropped.
-            let mut collections = self.collections.write().unpoisoned();
-            let nodes: Vec<_> = NODES.lock().unpoisoned().iter().filter_map(Weak::upgrade).collect();
-            // A program can also run shards without a node.
-            collections.retain(|name, _| nodes.is_empty() || nodes.iter().any(|has| has(name)));
-        }
-        self.process.handle().run_upkeep();
+        // This comes first, because the library never frees the samples that a dropped histogram still holds.
         self.collection_handles().iter().for_each(PrometheusHandle::run_upkeep);
+        self.process.handle().run_upkeep();
+        // While this is locked, no shard of a new collection can register in a registry that is being dropped.
+        let mut collections = self.collections.write().unpoisoned();
+        let nodes: Vec<_> = NODES.lock().unpoisoned().iter().filter_map(Weak::upgrade).collect();
+        // A program can also run shards without a node.
+        collections.retain(|name, _| nodes.is_empty() || nodes.iter().any(|has| has(name)));
     }
 
     fn collection_handles(&self) -> Vec<PrometheusHandle> {
