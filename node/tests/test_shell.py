@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import subprocess
+import time
 
 import pytest
 from nodes import DEADLINE, PROGRAM
@@ -50,6 +51,34 @@ def test_binary_data_reaches_a_file_unchanged_and_text_ends_its_line(shell, thin
         things.put("a", value)
         shell(f"odgm get $C/a >{tmp_path}/file")
         assert (tmp_path / "file").read_bytes() == written
+
+
+def test_a_binary_encoding_keeps_data_unchanged_that_looks_like_text(shell, things):
+    things.put("a", b"\n\nrobot-1234", encoding="application/protobuf")
+    assert shell("odgm get $C/a") == b"\n\nrobot-1234"
+
+
+def test_a_ttl_may_have_several_units(shell, things):
+    for command in "put $C/a {} --ttl 1h30m", "touch $C/a --ttl 1.5h", "merge $C/a {} --ttl '1h 30m'":
+        things.put("a", {})
+        shell(f"odgm {command}")
+        assert abs(things.get("a").expires.timestamp() - time.time() - 5400) < 60
+
+
+def test_a_variable_that_overrides_a_named_context_is_reported(shell, node, tmp_path):
+    file = tmp_path / "contexts.yaml"
+    file.write_text(f"contexts: {{lab: {{connect: ['{node.endpoint}']}}, site: {{connect: [site.invalid]}}}}")
+    run = f"export ODGM_CONTEXTS={file}; odgm list $C 2>&1 --context"
+    assert b"ODGM_CONNECT overrides the endpoints of the context site" in shell(f"{run} site")
+    assert shell(f"{run} lab") == shell(f"{run} site --connect {node.endpoint}") == b""
+
+
+def test_a_list_of_a_series_says_what_it_selects(shell, grid):
+    grid.create_collection("levels", capture="silo/*/level", series="1d").put("silo/a/level", {"n": 5})
+    assert b"'levels/*/*' selects all their samples" in shell("odgm list levels --sum /n 2>&1")
+    assert shell("odgm list 'levels/*/*' --sum /n 2>&1") == b"5\n"
+    assert b"lists every retained sample" in shell("odgm list 'silo/*/level' 2>&1")
+    assert b"warning" not in shell("odgm list levels --values 2>&1")
 
 
 def test_prefixes_select_objects_with_their_entries(shell, things):

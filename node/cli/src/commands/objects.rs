@@ -4,11 +4,12 @@ use std::io::{BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use odgm_node_daemon::topics::Decoded;
-use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient};
+use odgm_shard_client::{self as client, ClientError, Condition, Edit, Found, GridClient};
 use odgm_shard_protocol::model::file::MAX_VALUE_BYTES;
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::limits::check_encoding;
-use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
+use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction, parameters};
+use odgm_shard_protocol::quantity::Period;
 use odgm_shard_protocol::text;
 use serde_json::{Value, json};
 
@@ -16,6 +17,20 @@ use super::arguments::{Get, Increment, KeyArgument, Merge, Put, Touch, Txn};
 use super::list::consistency;
 use super::{messages, progress};
 use crate::output::{self, Failure, Format};
+
+/// The encodings of values that are binary even if they look like text. `zenoh/bytes` is the default for text too.
+const BINARY_ENCODINGS: [&str; 10] = [
+    "application/octet-stream",
+    "application/protobuf",
+    "application/x-protobuf",
+    "application/cbor",
+    "application/cdr",
+    "application/msgpack",
+    "zenoh/serialized",
+    "audio/",
+    "image/",
+    "video/",
+];
 
 pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
     let mut failure = None;
@@ -46,7 +61,7 @@ async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgume
         Decoded::Failed(cause) => {
             Err(Failure::Refused(format!("{collection}/{path}: {cause}; --raw prints its bytes")))
         }
-        _ if format == Format::Text && get.keys.len() == 1 && is_redirected_binary(&found.value) => {
+        _ if format == Format::Text && get.keys.len() == 1 && is_redirected_binary(&found) => {
             Ok(output::raw(&found.value)?)
         }
         _ if format == Format::Text => Ok(output::line(&found.value)?),
@@ -59,9 +74,21 @@ async fn get_one(client: &GridClient, format: Format, get: &Get, key: &KeyArgume
 }
 
 /// Whether a line break after this value would corrupt the file or pipe that receives it.
-fn is_redirected_binary(value: &[u8]) -> bool {
+fn is_redirected_binary(found: &Found) -> bool {
     let is_text = |letter: char| !letter.is_ascii_control() || "\t\n\r\x0c\x1b".contains(letter);
-    !std::io::stdout().is_terminal() && !str::from_utf8(value).is_ok_and(|text| text.chars().all(is_text))
+    let is_binary = BINARY_ENCODINGS.iter().any(|prefix| found.encoding.starts_with(prefix))
+        || !str::from_utf8(&found.value).is_ok_and(|text| text.chars().all(is_text));
+    is_binary && !std::io::stdout().is_terminal()
+}
+
+/// Converts a duration such as `1h30m` to the form of the protocol. The node judges any other text.
+fn protocol_ttl(text: String) -> String {
+    match text.parse().map(Period::duration) {
+        Ok(ttl) if parameters::duration(&text).is_none() && ttl.as_millis() > 0 => {
+            parameters::duration_text(ttl)
+        }
+        _ => text,
+    }
 }
 
 /// Refuses a missing value or an oversized file before a session is opened.
@@ -95,7 +122,8 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
     Box::pin(messages::check_put(client, &put.key, &value)).await?;
     let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
     check_encoding(&put.encoding).map_err(ClientError::Refused)?;
-    let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
+    let change =
+        client::Put { encoding: put.encoding, ttl: put.ttl.map(protocol_ttl), ..client::Put::value(value) };
     let KeyArgument { collection, key, .. } = &put.key;
     let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await;
     // The collection or its node may have a lower limit.
@@ -116,7 +144,7 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
 pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {
     let patch = argument_or_file(merge.patch, merge.file.as_deref())?;
     let (KeyArgument { collection, key, .. }, edit) =
-        (&merge.key, Edit::Merge { patch: patch.into(), ttl: merge.ttl });
+        (&merge.key, Edit::Merge { patch: patch.into(), ttl: merge.ttl.map(protocol_ttl) });
     let done = client.edit(collection, key, edit, merge.only.condition(), merge.rid.as_deref()).await?;
     acknowledged(format, &done)
 }
@@ -138,7 +166,13 @@ pub(super) async fn increment(
 pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> Result<(), Failure> {
     let KeyArgument { collection, key, .. } = &touch.key;
     let done = client
-        .edit(collection, key, Edit::Touch(touch.ttl), touch.only.condition(), touch.rid.as_deref())
+        .edit(
+            collection,
+            key,
+            Edit::Touch(protocol_ttl(touch.ttl)),
+            touch.only.condition(),
+            touch.rid.as_deref(),
+        )
         .await?;
     acknowledged(format, &done)
 }

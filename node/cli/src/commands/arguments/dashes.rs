@@ -8,10 +8,14 @@ use std::ffi::OsString;
 use std::iter::Peekable;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, Command, Error};
+use clap::{Arg, ArgAction, Command, CommandFactory, Error};
 use odgm_transport::spelling;
 
-use super::prefixes;
+use super::{Cli, prefixes};
+
+/// Options that users of etcdctl, NATS and the shell give a write from habit.
+const FOREIGN_OPTIONS: &str = "lease prev-kv ignore-lease ignore-value rev revision endpoints write-out server expire \
+     expires force json quiet verbose debug value";
 
 /// Rewrites a command line so that clap parses its values as values. `root` must already be built.
 pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsString>, Error> {
@@ -57,6 +61,12 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
                     let message = format!(
                         "unexpected argument '{text}' found; did you mean --{name}? Put -- before it if it is a value"
                     );
+                    return Err(refuse(command, message));
+                }
+                if is_foreign_option(&text) {
+                    let name = command.get_name();
+                    let message =
+                        format!("`odgm {name}` has no option '{text}'. Put -- before it if it is a value");
                     return Err(refuse(command, message));
                 }
                 values.push(part);
@@ -134,6 +144,24 @@ fn mistyped<'a>(command: &'a Command, text: &str) -> Option<&'a str> {
             spelling::intended(word, names).or_else(|| shortened().filter(|_| word.len() > 1))
         }
         (true, false) => names.find(|name| *name == word),
+    }
+}
+
+/// Returns whether a text is an option of another command or program. Versions before 0.5 stored any text as a value,
+/// so one such as `--hello` still is.
+fn is_foreign_option(text: &str) -> bool {
+    fn defines(command: &Command, word: &str) -> bool {
+        command.get_arguments().any(|option| option.get_long() == Some(word))
+            || command.get_subcommands().any(|command| defines(command, word))
+    }
+    let given = text.split('=').next().unwrap_or_default();
+    match given.strip_prefix("--").filter(|word| !word.contains(char::is_whitespace)) {
+        Some(word) => {
+            word.starts_with("if-")
+                || FOREIGN_OPTIONS.split(' ').any(|option| option == word)
+                || defines(&Cli::command(), word)
+        }
+        None => matches!(given.as_bytes(), [b'-', letter] if letter.is_ascii_alphabetic()),
     }
 }
 

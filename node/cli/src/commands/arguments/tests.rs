@@ -228,6 +228,17 @@ fn a_mistyped_option_is_no_value() {
 }
 
 #[test]
+fn an_option_of_another_command_or_program_is_no_value() {
+    for option in
+        ["--dry-run", "--prefix", "--yes", "--lease=12", "--prev-kv", "--if-exists", "--force", "-f", "-v"]
+    {
+        let error = read(&["put", "c/k", option]).unwrap_err().to_string();
+        assert!(error.contains("Put -- before it"), "{error}");
+        assert_eq!(put(&["put", "c/k", "--", option]), (option.into(), None));
+    }
+}
+
+#[test]
 fn prefixes_and_the_wildcards_of_the_shell_become_patterns() {
     for (line, pattern) in [
         ("list c/robot*", "robot$*"),
