@@ -260,6 +260,10 @@ def test_lists_totals_and_watches_take_own_names(node, grid, kind):
             assert (things.count(key), things.sum("", key)) == ((2, 7) if kind == "series" else (1, 4))
             for name in "Rust", "Python", "asyncio", "C++":
                 assert clients[name]("list", pattern=key) == {"gives": stored}, name
+        newest = {f"{root}/claim": "4", f"{root}/r1/pose": "4"}
+        for keys, found in ("**", newest), (key, {key: "4"}), (f"{root}/*/pose", {key: "4"}):
+            assert clients["C++"]("captured", key=keys) == {"gives": found}
+            assert {name: item.text for name, item in things.captured(keys)} == found
     if kind == "series":
         once = {"if_absent": True, "incarnation": things.get(key).incarnation}
         things.put(f"{root}/r2", 1, **once)

@@ -83,3 +83,27 @@ def test_a_context_replaces_the_variables(node, things, tmp_path, monkeypatch):
             odgm.connect(context=context)
     with pytest.raises(FileNotFoundError, match=str(tmp_path / "alice.password")):
         odgm.connect(node.endpoint, context="secured")
+
+
+def test_wildcards_and_the_end_of_a_ttl_are_spelled_as_in_the_shell(things):
+    things.put_many({"robot1": 1, "robot1/arm": 2, "rover": 3}, ttl="1h")
+    assert [item.key for item in things.list("robot*/**")] == ["robot1", "robot1/arm"]
+    assert things.count("ro*") == 2 and [event.key for event in things.history("*ver")] == ["rover"]
+    things.touch("rover", "none")
+    assert things.get("rover").expires is None
+
+
+def test_a_pattern_selects_the_keys_of_a_series(grid, name, caplog):
+    series, now = grid.create_collection(name, capture="mill/*/*", series="1d"), int(time.time())
+    series.upload("mill/a/level", [(now - 300, 1), (now - 30, 3)])
+    series.upload("mill/b/level", [(now - 40, 2)])
+    series.upload("mill/b/speed", [(now - 20, 4)])
+    assert {key: item.json() for key, item in series.captured("mill/*/level")} == {"mill/a/level": 3, "mill/b/level": 2}
+    assert [item.json() for _, item in series.captured("mill/a/level")] == [3]
+    assert [it.json() for it in series.history("mill/*/level", since="1h")] == [1, 2, 3]
+    assert [it.json() for it in series.history("*", since=datetime.fromtimestamp(now - 60, timezone.utc))] == [2, 3, 4]
+    with pytest.raises(odgm.Unsupported, match="series"):
+        list(series.captured(where="/n > 1"))
+    assert series.sum("", "*/*") == 10 and not caplog.records
+    assert series.sum("") == 0 and list(series.list(where="/n > 1")) == []
+    assert caplog.text.count("'*/*' selects all their samples") == 2

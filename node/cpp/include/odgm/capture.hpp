@@ -40,10 +40,14 @@ public:
         return stored_key(name) == key ? std::optional(name) : std::nullopt;
     }
 
-    /// Returns a pattern that includes all stored keys that match `keys`, and possibly others.
-    std::string pattern(const std::string& keys) const {
+    /// Returns a pattern that includes all stored keys that match `keys`, and possibly others, but no samples.
+    std::string pattern(const std::string& keys, bool is_series = false) const {
         const auto head = object(fixed(keys));
-        return stored_key(keys).value_or(is_text(head, 255) ? head + "$*/**" : "**");
+        const auto stored = stored_key(keys);
+        if (!is_series) return stored.value_or(is_text(head, 255) ? head + "$*/**" : "**");
+        // Without a wildcard, the list of a series would be a get.
+        const auto start = stored.value_or(is_text(head, 255) ? head : "");
+        return start.empty() ? "*" : start + "$*";
     }
 
 private:

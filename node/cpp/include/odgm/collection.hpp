@@ -37,16 +37,20 @@ public:
         return std::nullopt;
     }
 
-    /// Returns the captured keys that match a zenoh key expression and the filters, by their own names.
+    /// Returns the captured keys that match a zenoh key expression and the filters, by their own names. The item of a
+    /// series is its newest sample.
     std::map<std::string, Item> captured(const std::string& keys = "**", const std::vector<Filter>& where = {}) const {
         detail::check_expression("keys", keys);
         std::map<std::string, Item> items;
-        for (const auto& capture : client_.fetch_layout().captures) {
+        const auto layout = client_.fetch_layout();
+        if (layout.is_series && !where.empty()) throw Refused({"UNSUPPORTED", "filters do not apply to the keys of a series"});
+        for (const auto& capture : layout.captures) {
             if (!capture.intersects(keys)) continue;
-            for_each(capture.pattern(keys), {where}, [&](Item item) {
+            for_each(capture.pattern(keys, layout.is_series), {where}, [&](Item item) {
                 const auto name = capture.own_name(item.key);
-                if (!name || item.encoding == "odgm/no-value" || !detail::keys_intersect(keys, *name)) return;
-                items.emplace(*name, std::move(item));
+                if (!name || !detail::keys_intersect(keys, *name)) return;
+                auto found = layout.is_series ? get_stored(item.key) : std::optional(std::move(item));
+                if (found && found->encoding != "odgm/no-value") items.emplace(*name, std::move(*found));
             });
         }
         return items;

@@ -53,9 +53,12 @@ class Capture:
         return name if self.stored_key(name) == key else None
 
     def pattern(self, keys: str) -> str:
-        """Returns a pattern that includes all stored keys that match `keys`, and possibly others."""
+        """Returns a pattern that includes all stored keys that match `keys`, and possibly others, but no samples."""
         fixed = keys.partition("*")[0].split("/")[len(self._prefix) : -1]
         head = self._object(fixed).encode()[:_MAX_ID_BYTES].decode(errors="ignore")
+        if self.is_series:
+            # Without a wildcard, the list would be a get.
+            return f"{self.stored_key(keys) or head}$*"
         return self.stored_key(keys) or f"{head}$*/**"
 
     def _object(self, path: list[str]) -> str:

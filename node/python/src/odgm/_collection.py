@@ -15,7 +15,7 @@ from ._capture import intersect
 from ._claim import Claim, Failure
 from ._client import Client
 from ._compat import Unpack
-from ._errors import Conflict, Exists, Forbidden, InvalidKey, NotFound
+from ._errors import Conflict, Exists, Forbidden, InvalidKey, NotFound, Unsupported
 from ._files.download import get_file
 from ._files.local import FilePath
 from ._files.remote import Remote
@@ -108,15 +108,24 @@ class Collection:
     async def captured(
         self, keys: str = "**", **selection: Unpack[Selection]
     ) -> AsyncGenerator[tuple[str, Item], None]:
-        """Iterates over the captured keys that match a zenoh key expression, with their own names."""
-        keys = _encode.key_expression(keys, "keys")
+        """Iterates over the captured keys that match a zenoh key expression, with their own names.
+
+        The item of a series is its newest sample.
+        """
+        keys = _encode.key_expression(_encode.with_zenoh_wildcards(keys), "keys")
         captures = [capture for capture in await self._client.captures(self.name, 0) if intersect(capture.keys, keys)]
+        is_series = any(capture.is_series for capture in captures)
+        if is_series and (selection.get("where") or selection.get("at") is not None):
+            raise Unsupported("`where` and `at` do not apply to the keys of a series; read its `history`")
         # All lists are created first, so that an age means the same moment in each.
         lists = [self.list(capture.pattern(keys), **selection) for capture in captures]
         for capture, items in zip(captures, lists, strict=True):
             async for item in items:
-                if item.has_value and (name := capture.own_name(item.key)) is not None and intersect(keys, name):
-                    yield name, item
+                if (name := capture.own_name(item.key)) is None or not intersect(keys, name):
+                    continue
+                found = await self._get(item.key, None, local=selection.get("local", False)) if is_series else item
+                if found is not None and found.has_value:
+                    yield name, found
 
     async def _get(self, key: str, at: _past.At | None, *, local: bool) -> Item | None:
         if at is not None:
@@ -226,7 +235,7 @@ class Collection:
         """Sets a new time to live, or removes it with `None`. Raises `NotFound` if the key has no value."""
         return _decode.written_in(
             await self._write(
-                key, options, {"op": "touch", "ttl": _encode.ttl(ttl) or "none"}
+                key, options, {"op": "touch", "ttl": "none" if ttl in (None, "none") else _encode.ttl(ttl)}
             )
         )
 

@@ -68,9 +68,16 @@ def key_expression(text: str, what: str) -> str:
     )
 
 
+def with_zenoh_wildcards(text: str) -> str:
+    """Translates the shell's `robot*` to zenoh's `robot$*`."""
+    if not isinstance(text, str):
+        return text
+    return "/".join(re.sub(r"\$?\*+", "$*", chunk) if chunk.strip("*") else chunk for chunk in text.split("/"))
+
+
 def pattern(text: str) -> str:
-    """Checks a pattern of keys, such as `*`, `r$*` or `alice/**`."""
-    canonical = key_expression(text, "pattern")
+    """Checks a pattern of keys, such as `*`, `r*`, `r$*` or `alice/**`."""
+    canonical = key_expression(with_zenoh_wildcards(text), "pattern")
     chunks = [chunk for chunk in canonical.split("/") if chunk != "**"]
     if len(chunks) > 2:
         raise InvalidKey(
