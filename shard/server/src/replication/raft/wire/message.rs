@@ -55,8 +55,14 @@ pub(crate) enum Kind {
     PullCheckpoint = 13,
 }
 
-/// How every version refuses a kind that it does not know.
-pub(crate) const UNKNOWN_KIND: Malformed = Malformed("message kind");
+const UNKNOWN_KIND: Malformed = Malformed("message kind");
+/// The same in version 0.1.
+const EARLIER_UNKNOWN_KIND: Malformed = Malformed("kind of message");
+
+/// Returns whether a node of any version has refused a message because it does not know its kind.
+pub(crate) fn is_unknown_kind(reason: &str) -> bool {
+    [UNKNOWN_KIND, EARLIER_UNKNOWN_KIND].iter().any(|refusal| reason.contains(refusal.0))
+}
 
 /// The kind, target and sender of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -411,4 +417,15 @@ pub(crate) fn decode_pull(mut body: Reader) -> Result<Pull, Malformed> {
     let pull = Pull { id: Uuid::from_u128(body.u128()?), offset: body.u64()?, len: body.u32()? };
     body.finish()?;
     Ok(pull)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_unknown_kind;
+
+    #[test]
+    fn every_released_refusal_of_an_unknown_kind_is_recognized() {
+        assert!(["malformed kind of message", "malformed message kind"].into_iter().all(is_unknown_kind));
+        assert!(!is_unknown_kind("the replica is busy"));
+    }
 }

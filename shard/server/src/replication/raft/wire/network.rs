@@ -337,7 +337,7 @@ impl<R: Runtime> Peer<R> {
         let max_idle_polls = u32::try_from(idle.as_millis() / INSTALL_POLL.as_millis()).unwrap_or(u32::MAX);
         loop {
             let answer = self.request(Class::Bulk, message.clone(), INSTALL_TIMEOUT).await;
-            if matches!(&answer, Err(odgm_transport::Error::Refused(reason)) if reason.contains(message::UNKNOWN_KIND.0))
+            if matches!(&answer, Err(odgm_transport::Error::Refused(reason)) if message::is_unknown_kind(reason))
             {
                 return Ok(None);
             }
