@@ -35,6 +35,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Interval at which a source is asked whether its snapshot is complete.
 const EXPORT_POLL: Duration = Duration::from_millis(100);
+/// How long a task of a closed replica, such as a read or a merge, may keep its files open.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of consecutive polls without a reply after which another source is tried.
 const SILENT_POLLS: u32 = 5;
@@ -157,9 +159,10 @@ impl<R: Runtime> Supervisor<R> {
         Attempts { count: attempts.count + 1, due: R::uptime() + pause, logged: String::new() }
     }
 
+    /// A restored replica still has its data if an earlier attempt has failed or crashed before deleting it.
     fn is_cramped(&self, group: GroupId) -> bool {
         self.raft_router.room().is_cramped(group, R::uptime())
-            && matches!(self.condition(group), Condition::Sound | Condition::Incomplete)
+            && matches!(self.condition(group), Condition::Sound | Condition::Incomplete | Condition::Restored)
     }
 
     /// Deletes a lagging or damaged replica, once the leader has read all of its own snapshot and a majority is sound without it.
@@ -178,7 +181,15 @@ impl<R: Runtime> Supervisor<R> {
         self.close_under_leader(group).await?;
         self.raft_router.room().forget_cramped(group);
         self.volume.set_discarded(group);
-        self.remove(group, Disposal::Delete).await
+        let deadline = R::uptime() + RELEASE_TIMEOUT;
+        loop {
+            match self.remove(group, Disposal::Delete).await {
+                Err(Error::Storage(odgm_storage::Error::Locked { .. })) if R::uptime() < deadline => {
+                    R::sleep(EXPORT_POLL).await;
+                }
+                removed => return removed,
+            }
+        }
     }
 
     /// Closes a Raft replica, and fails unless the others have a leader without it.
