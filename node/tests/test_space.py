@@ -136,7 +136,8 @@ def test_one_short_disk_of_three_costs_no_history(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("root")
-def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: Path) -> None:
+@pytest.mark.parametrize("fails_once", [False, True])
+def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: Path, fails_once: bool) -> None:
     *others, small = prepare_cluster(tmp_path, THINGS | {"replicas": 3, "events": {"enabled": False}})
     small.config["storage"] = {"log": {"segment_bytes": "4MiB"}}
     with small_disk(small, 500) as disk, running([*others, small]), odgm.connect(others[0].endpoint) as grid:
@@ -161,6 +162,14 @@ def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: P
         fill(disk, 80)
         assert not [file for node in others for file in node.directory.glob("data/shards/1-*/snapshots/*")]
         others[0].run("shard", "snapshot", "things/0")
+        if fails_once:
+            # The deletion of a replica begins by renaming its directory, which fails if the new name is taken.
+            obstacle = next(disk.glob("data/shards/1-*")).with_suffix(".removed")
+            with small:
+                until(lambda: "started" in (small.directory / "log").read_text())
+                (obstacle / "content").mkdir(parents=True)
+                until(lambda: "failed to rebuild the replica in place" in (small.directory / "log").read_text())
+                shutil.rmtree(obstacle)
         with small:
             until(lambda: "rebuilding it in place" in (small.directory / "log").read_text())
             until(small.is_ready)
