@@ -34,6 +34,8 @@ FIGURES = ["memory, MiB", "threads", "descriptors", "disk, MiB", "metric series"
 EVENTS = {"retain": {"count": 2000}}
 # The default budgets would take hours to fill.
 STORAGE = {"log": {"cache_bytes": "8MiB"}, "data": {"cache_bytes": "8MiB", "write_buffer_bytes": "32MiB"}}
+# A log grows until its partition takes a snapshot or flushes. With tiny values, the first time is after several hours.
+PADDING = os.urandom(2048).hex()
 COLLECTIONS = [
     {"name": "things", "partitions": 4, "events": EVENTS},
     {"name": "twins", "partitions": 1, "replication": "mst", "events": EVENTS},
@@ -61,12 +63,12 @@ class Load:
         self.grid.collection("things").put_many({f"thing{random.randrange(1000)}": os.urandom(8192) for _ in range(4)})
         # So many keys fill the caches of the partitions within the first quarter.
         self.grid.collection("things").put_many({f"session{number}-{key}": "online" for key in range(8)}, ttl=30)
-        self.grid.collection("twins").put(f"twin{number % 100}", {"seen": number})
-        self.grid.session.put(f"tank/{number % 20}", str(number))
+        self.grid.collection("twins").put(f"twin{number % 100}", {"seen": number, "notes": PADDING})
+        self.grid.session.put(f"tank/{number % 20}", f"{number} {PADDING}")
 
     def work(self, number: int) -> None:
         jobs = self.grid.collection("jobs")
-        jobs.put(f"job{number}", "to do")
+        jobs.put(f"job{number}", 40 * PADDING)
         with self.grid.collection("things").lock(f"lock{number}", ttl=10):
             while claim := jobs.claim():
                 claim.finish()
