@@ -107,3 +107,9 @@ def test_a_pattern_selects_the_keys_of_a_series(grid, name, caplog):
     assert series.sum("", "*/*") == 10 and not caplog.records
     assert series.sum("") == 0 and list(series.list(where="/n > 1")) == []
     assert caplog.text.count("'*/*' selects all their samples") == 2
+
+
+def test_all_samples_of_a_series_are_selected_even_if_the_pattern_matches_its_capture(grid, name):
+    series = grid.create_collection(name, capture="quarry/**", series="1d")
+    series.upload("quarry/a/level", [(time.time() - 30, 1)])
+    assert [it.json() for it in series.history("*/*", since="1h")] == [1]

@@ -49,8 +49,9 @@ async def _matching_series(client: Client, collection: str, name: str) -> list[s
     keys, captures = _encode.with_zenoh_wildcards(name), await client.captures(collection)
     if not any(capture.is_series for capture in captures):
         return None
-    if "/" not in keys and keys != "**":
-        return await _objects(client, collection, keys)
+    ids = keys.removesuffix("/*")
+    if "/" not in ids and "*" in ids and ids != "**":
+        return await _objects(client, collection, ids)
     named = [capture for capture in captures if "/" in keys and intersect(capture.keys, keys)]
     found = [
         key
