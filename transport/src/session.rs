@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-pub use self::client::ConnectedClient;
+pub use self::client::{ConnectedClient, Probe};
 pub use self::source::{PublisherId, Source};
 use crate::{KeyExpr, Result};
 
@@ -316,10 +316,9 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
-    /// Returns the longest round trip to a peer or router that is no node, as measured when it connected, or `None` if
-    /// there is no such connection. For so long after a declaration, messages can arrive that were routed without it.
-    fn routing_delay(&self) -> Option<Duration> {
-        None
+    /// Sends a probe to each connected peer or router that is no node. May block briefly.
+    fn probe_routers(&self) -> Vec<Probe> {
+        Vec::new()
     }
 
     /// Returns whether sending may block the thread for seconds: true for a real network, false for a

@@ -596,8 +596,8 @@ impl Session for ZenohSession {
         transports.iter().filter(|(_, it)| it.get_links().is_ok_and(|links| !links.is_empty())).count()
     }
 
-    fn routing_delay(&self) -> Option<std::time::Duration> {
-        connected::routing_delay(&self.links, self.tunnels.origins())
+    fn probe_routers(&self) -> Vec<crate::session::Probe> {
+        connected::probe_routers(&self.links, self.tunnels.origins())
     }
 
     fn clients(&self) -> Vec<ConnectedClient> {

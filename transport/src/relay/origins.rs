@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use zenoh_protocol::core::ZenohIdProto;
 
@@ -15,7 +14,6 @@ pub(crate) struct Origin {
     pub(crate) address: Route,
     /// The common name of the client's certificate.
     pub(crate) certificate: Option<String>,
-    pub(crate) round_trip: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -25,8 +23,7 @@ impl Origins {
     /// Records an origin until the result is dropped. The session must have accepted the connection, because anyone
     /// can present an id.
     pub(super) fn add(&self, party: &Party, certificate: Option<String>) -> Arc<Origin> {
-        let origin =
-            Arc::new(Origin { address: party.address.clone(), certificate, round_trip: party.round_trip });
+        let origin = Arc::new(Origin { address: party.address.clone(), certificate });
         let mut all = self.0.lock().unpoisoned();
         all.retain(|_, origin| origin.strong_count() > 0);
         all.insert(party.id, Arc::downgrade(&origin));

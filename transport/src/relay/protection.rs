@@ -1,6 +1,6 @@
 //! Protects the client session of a node from its connections. The relay reads their batches, and so can keep a
-//! backlog for a slow client, count the ids of keys, and correct declarations. It decodes data only to drop samples, and
-//! on connections without priorities.
+//! backlog for a slow client, count the ids of keys, and correct declarations. It decodes data only to drop samples, to
+//! find the answer to a probe, and on connections without priorities.
 
 mod backlog;
 mod batch;
@@ -15,6 +15,7 @@ mod inspector;
 mod key_ids;
 mod key_index;
 mod party;
+mod probes;
 mod state;
 pub(crate) mod subscriptions;
 #[cfg(test)]

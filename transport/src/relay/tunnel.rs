@@ -261,14 +261,11 @@ impl Shared {
             _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
         };
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
-        let began = tokio::time::Instant::now();
         let handshake = handshake::relay(init, local, &mut remote, |_| None, report);
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
             Outcome::Opened { ack, .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));
-                // Both `InitSyn` and `OpenSyn` were answered.
-                let round_trip = began.elapsed() / 2;
-                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format, round_trip })
+                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format })
             }
             _ => None,
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::options::Mode;
+use crate::timer::BoxFuture;
 
 /// A directly connected session that does not belong to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,4 +21,20 @@ pub struct ConnectedClient {
     pub certificate: Option<String>,
     /// The time since it connected.
     pub age: Duration,
+}
+
+/// A round trip to a peer or router.
+#[non_exhaustive]
+pub struct Probe {
+    /// Its address, or else its zenoh id.
+    pub peer: String,
+    /// Completes when it has processed the earlier declarations of this session, and what it had sent by then has arrived.
+    /// Never completes for a connection that bypasses the relay.
+    pub answered: BoxFuture<'static, ()>,
+}
+
+impl std::fmt::Debug for Probe {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Probe").field("peer", &self.peer).finish_non_exhaustive()
+    }
 }

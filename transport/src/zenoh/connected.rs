@@ -1,8 +1,9 @@
-//! Lists the clients of a session, from what zenoh and the relay know about their connections.
+//! Lists and probes the clients of a session, from what zenoh and the relay know about their connections.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use zenoh_protocol::core::WhatAmI;
+use zenoh_protocol::network::NetworkMessage;
 use zenoh_transport::unicast::TransportUnicast;
 
 use super::workarounds::links::TransportGuard;
@@ -10,7 +11,8 @@ use crate::endpoint::LOCAL_PROTOCOL;
 use crate::node_identity::NODE_USER;
 use crate::options::Mode;
 use crate::relay::Origins;
-use crate::session::ConnectedClient;
+use crate::session::{ConnectedClient, Probe};
+use crate::timer::BoxFuture;
 
 pub(super) fn clients(links: &TransportGuard, origins: &Origins) -> Vec<ConnectedClient> {
     let is_node =
@@ -20,12 +22,20 @@ pub(super) fn clients(links: &TransportGuard, origins: &Origins) -> Vec<Connecte
     described.filter(|client| !is_node(client)).collect()
 }
 
-/// See [`Session::routing_delay`](crate::Session::routing_delay). Only the relay measures round trips.
-pub(super) fn routing_delay(links: &TransportGuard, origins: &Origins) -> Option<Duration> {
-    let transports = links.without_nodes();
-    let peers = transports.iter().filter_map(|(transport, _)| transport.get_peer().ok());
-    let routing = peers.filter(|peer| peer.whatami != WhatAmI::Client);
-    routing.map(|peer| origins.get(peer.zid).map_or(Duration::ZERO, |origin| origin.round_trip)).max()
+/// See [`Session::probe_routers`](crate::Session::probe_routers).
+pub(super) fn probe_routers(links: &TransportGuard, origins: &Origins) -> Vec<Probe> {
+    let probe = |(transport, opened): &(TransportUnicast, Instant)| {
+        let router = describe(transport, *opened, origins).filter(|it| it.mode != Mode::Client)?;
+        let id = transport.get_zid().ok()?;
+        let send = |mut probe: NetworkMessage| drop(transport.schedule(probe.as_mut()));
+        let answered: BoxFuture<'static, ()> =
+            match links.protection.get().and_then(|it| it.probes.send(id, send)) {
+                Some(answered) => Box::pin(answered),
+                None => Box::pin(std::future::pending()),
+            };
+        Some(Probe { peer: router.address.unwrap_or(router.id), answered })
+    };
+    links.without_nodes().iter().filter_map(probe).collect()
 }
 
 /// Returns `None` if the transport has closed.

@@ -23,8 +23,8 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::relay::Gateway;
 use odgm_transport::session::{
-    Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Publisher, QueryHandler,
-    Replies, Sample, SampleHandler, SourcedHandler,
+    Call, Congestion, ConnectedClient, Declaration, LivenessHandler, Priority, Probe, Publisher,
+    QueryHandler, Replies, Sample, SampleHandler, SourcedHandler,
 };
 use odgm_transport::{Error, KeyExpr, Result, Session};
 use tokio::sync::Notify;
@@ -389,10 +389,10 @@ impl Session for ClientEndpoint {
         self.dialer.iter().chain([&listener]).try_for_each(|it| it.query_cache(call.clone(), handler.clone()))
     }
 
-    fn routing_delay(&self) -> Option<std::time::Duration> {
+    fn probe_routers(&self) -> Vec<Probe> {
         match self.listener() {
-            Listener::Open(session) => session.routing_delay(),
-            _ => None,
+            Listener::Open(session) => session.probe_routers(),
+            _ => Vec::new(),
         }
     }
 

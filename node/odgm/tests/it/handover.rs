@@ -98,6 +98,58 @@ async fn a_peer_whose_link_has_become_slow_loses_no_plain_put_in_a_transfer() {
     transfer_beside_a_slow_peer(false).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_waits_for_the_first_plain_put_of_a_peer_or_router() {
+    for settings in [("transport/unicast/qos/enabled", "false"), ("mode", "'router'")] {
+        let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+        let to = format!("odgm-{}", (cluster.await_serving("default") + 1) % 3);
+        let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
+        let peer = connect_through(&links, &[settings]).await;
+        links.iter().for_each(|link| link.there().delay(Duration::from_millis(500)));
+        peer.put("odgm/default/0/first", "x").await.unwrap();
+        cluster[0].done(&["shard", "transfer", "default/0", "--to", &to]);
+        assert_eq!(cluster[0].done(&["get", "default/first"]), "x");
+        assert!((0..3).all(|node| !cluster[node].log().contains("Query not found")));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_names_the_peer_that_it_could_not_wait_for() {
+    let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let leader = cluster.await_serving("default");
+    let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
+    let _peer = connect_through(&links, &[]).await;
+    let transfer =
+        |to: usize| cluster[0].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{}", to % 3)]);
+    let warning = |node: usize| {
+        cluster[node % 3]
+            .log()
+            .lines()
+            .find(|line| line.contains("plain puts on it may be lost"))
+            .map(str::to_owned)
+    };
+    transfer(leader + 1);
+    links[(leader + 1) % 3].there().block();
+    transfer(leader + 2);
+    odgm_harness::until("the old leader warns", || warning(leader + 1).is_some());
+    assert!(warning(leader + 1).unwrap().contains("tcp/127.0.0.1:"));
+    assert_eq!([warning(leader), warning(leader + 2)], [None, None]);
+}
+
+/// Opens a session that connects to each node by its own link, and has found the partition.
+async fn connect_through(links: &[TcpProxy], settings: &[(&str, &str)]) -> Session {
+    let mut config = zenoh::Config::default();
+    let endpoints = Vec::from_iter(links.iter().map(TcpProxy::endpoint));
+    config.insert_json5("connect/endpoints", &format!("{endpoints:?}")).unwrap();
+    config.insert_json5("listen/endpoints", "[]").unwrap();
+    config.insert_json5("scouting", "{multicast: {enabled: false}, gossip: {enabled: false}}").unwrap();
+    settings.iter().for_each(|(key, value)| config.insert_json5(key, value).unwrap());
+    let peer = zenoh::open(config).await.unwrap();
+    eventually("all nodes are connected", async || peer.info().peers_zid().await.count() == 3).await;
+    zenoh_client::until(&peer, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
+    peer
+}
+
 async fn transfer_beside_a_slow_peer(is_slow_at_first: bool) {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let leader = cluster.await_serving("default");
@@ -109,14 +161,7 @@ async fn transfer_beside_a_slow_peer(is_slow_at_first: bool) {
     if is_slow_at_first {
         slow_down();
     }
-    let mut config = zenoh::Config::default();
-    let endpoints = Vec::from_iter(links.iter().map(TcpProxy::endpoint));
-    config.insert_json5("connect/endpoints", &format!("{endpoints:?}")).unwrap();
-    config.insert_json5("listen/endpoints", "[]").unwrap();
-    config.insert_json5("scouting", "{multicast: {enabled: false}, gossip: {enabled: false}}").unwrap();
-    let (peer, stop) = (zenoh::open(config).await.unwrap(), Arc::new(AtomicBool::new(false)));
-    eventually("all nodes are connected", async || peer.info().peers_zid().await.count() == 3).await;
-    zenoh_client::until(&peer, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
+    let (peer, stop) = (connect_through(&links, &[]).await, Arc::new(AtomicBool::new(false)));
     slow_down();
     let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
     let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();

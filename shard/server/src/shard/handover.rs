@@ -27,21 +27,6 @@ const STANDBY: Duration = Duration::from_secs(4);
 pub(crate) const DRAIN: Duration = Duration::from_secs(2);
 /// How long a successor remembers the list: the lease of a client's link.
 const REMEMBER: Duration = Duration::from_secs(10);
-/// The longest wait for a router or peer. The successor holds all requests meanwhile.
-const MAX_ROUTING_WAIT: Duration = Duration::from_secs(1);
-
-/// Returns how long the leader waits for peers and routers to learn of the successor, given the longest round trip to
-/// one of them.
-///
-/// The round trip was measured only once, and the link may have become slower. The sender of a query notices that it
-/// has no reply, but that of a plain put cannot, so a partition that receives plain puts does not rely on it.
-pub(super) fn routing_wait(round_trip: Option<Duration>, has_plain_puts: bool) -> Duration {
-    match round_trip {
-        None => Duration::ZERO,
-        Some(_) if has_plain_puts => MAX_ROUTING_WAIT,
-        Some(round_trip) => MAX_ROUTING_WAIT.min(2 * round_trip),
-    }
-}
 
 /// What a hand-over needs to know of a request.
 #[derive(Debug, Clone, Copy)]
@@ -229,13 +214,6 @@ mod tests {
     use super::*;
 
     const START: Duration = Duration::ZERO;
-
-    #[test]
-    fn only_plain_puts_beside_a_peer_or_router_cause_the_longest_wait() {
-        let wait = |ms: Option<u64>, puts| routing_wait(ms.map(Duration::from_millis), puts).as_millis();
-        assert_eq!([None, Some(0), Some(30), Some(900)].map(|ms| wait(ms, false)), [0, 0, 60, 1000]);
-        assert_eq!([None, Some(0), Some(30), Some(900)].map(|ms| wait(ms, true)), [0, 1000, 1000, 1000]);
-    }
 
     fn put(handover: &mut Handover<u64>, content: u64) -> Verdict<u64> {
         handover.receive(content, |content| Identity { fingerprint: Some(*content), is_repeatable: false })

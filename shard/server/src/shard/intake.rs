@@ -57,7 +57,6 @@ pub(super) struct Intake {
     pub(super) handover_changed: Notify,
     /// Whether the queue may exceed [`QUEUE`], because it holds the requests that a hand-over has delayed.
     has_backlog: AtomicBool,
-    has_received_samples: AtomicBool,
 }
 
 impl Intake {
@@ -77,7 +76,6 @@ impl Intake {
                 handover,
                 handover_changed,
                 has_backlog: AtomicBool::new(false),
-                has_received_samples: AtomicBool::new(false),
             }),
             jobs,
         )
@@ -111,13 +109,7 @@ impl Intake {
         let bytes = sample.key.len()
             + sample.payload.as_ref().map_or(0, |payload| payload.len())
             + sample.attachment.as_ref().map_or(0, |attachment| attachment.len());
-        self.has_received_samples.store(true, Ordering::Relaxed);
         self.offer(Incoming::Sample(sample), bytes);
-    }
-
-    /// Returns whether a plain put or delete has arrived since the replica started.
-    pub(super) fn has_received_samples(&self) -> bool {
-        self.has_received_samples.load(Ordering::Relaxed)
     }
 
     /// Waits until the commands that were queued so far are applied, or have failed.

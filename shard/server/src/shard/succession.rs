@@ -3,11 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use odgm_transport::session::Probe;
 use openraft_rt::Instant as _;
 
 use super::ObjectShard;
-
-use super::handover::routing_wait;
 use super::intake::Intake;
 use crate::replication::Role;
 use crate::runtime::Runtime;
@@ -60,6 +60,22 @@ impl<R: Runtime> ObjectShard<R> {
             .is_some_and(|intake| intake.handover().succeed(of_term, fingerprints, R::uptime()))
     }
 
+    /// Waits for a round trip to each peer or router that is no node. Returns those that did not answer within `limit`.
+    pub(crate) async fn probe_routers(&self, limit: Duration) -> Vec<String> {
+        let session = self.session.clone();
+        if !session.blocks() {
+            return Vec::new();
+        }
+        let probes = R::blocking_on_network(move || session.probe_routers()).await;
+        let late = async |Probe { peer, answered, .. }| R::timeout(limit, answered).await.err().map(|_| peer);
+        join_all(probes.into_iter().map(late)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the collection and the partition, as in `users/0`.
+    pub(crate) fn name(&self) -> String {
+        format!("{}/{}", self.encoder.shard().collection, self.encoder.shard().partition)
+    }
+
     async fn until(&self, holds: impl Fn() -> bool) -> bool {
         let began = R::Instant::now();
         while !holds() && began.elapsed() < STEP_TIMEOUT {
@@ -70,12 +86,6 @@ impl<R: Runtime> ObjectShard<R> {
 }
 
 impl<R: Runtime> Departure<R> {
-    /// See [`routing_wait`].
-    pub(crate) fn routing_wait(&self) -> Duration {
-        let has_plain_puts = self.intake.upgrade().is_some_and(|intake| intake.has_received_samples());
-        routing_wait(self.shard.session.routing_delay(), has_plain_puts)
-    }
-
     /// Stops accepting requests for the rest of the term, which the caller must end, and waits for the accepted
     /// commands. Returns the fingerprints for [`ObjectShard::succeed`].
     pub async fn close(&self) -> Vec<u64> {

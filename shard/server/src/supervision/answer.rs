@@ -11,7 +11,7 @@ use odgm_transport::timer::BoxFuture;
 use super::condition::{Condition, Source};
 use super::messages::{LogEnd, Message, Reply, Request};
 use super::supervisor::Supervisor;
-use super::transfer::round_trip;
+use super::transfer::announce;
 use crate::cluster::ReplicaRecord;
 use crate::liveness::encode;
 use crate::replication::Role;
@@ -36,7 +36,7 @@ impl<R: Runtime> Supervisor<R> {
             Message::StandBy { group, term } => {
                 let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
                 object.stand_by(term).await.then_some(())?;
-                round_trip(self.links()).await;
+                announce(&object, self.links()).await;
             }
             Message::Succeed { group, term, served } => {
                 self.host.object(group)?.succeed(term, &served).then_some(())?

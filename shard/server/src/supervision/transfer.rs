@@ -17,9 +17,10 @@ use crate::runtime::Runtime;
 use crate::shard::{DRAIN, Departure, ObjectShard};
 use crate::{Error, Result};
 
-/// Time for the successor's declarations to reach routers and peers, in addition to the round trips to them and between
-/// nodes.
+/// Time for the messages that have reached a node to pass its relay and zenoh, and for declarations to travel on.
 const PROPAGATION: Duration = Duration::from_millis(50);
+/// How long a peer or router may take to answer. The successor holds all requests meanwhile.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the candidates are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long they are asked, in addition to the time in which they may still be draining after a transfer.
@@ -72,7 +73,7 @@ async fn find_successor<R: Runtime>(
             let Some(departure) = object.depart() else { break };
             match links.ask(PeerId(successor.node.0), &Message::StandBy { group, term: departure.term }).await
             {
-                Ok(_) => return hand_over(raft, departure, successor).await,
+                Ok(_) => return hand_over(raft, object, departure, successor).await,
                 // With a node of an earlier version, requests fail as they do during an election.
                 Err(RpcError::Unsupported) => return raft.transfer_leader_to_any(&[successor.replica]).await,
                 Err(_) => {}
@@ -91,14 +92,16 @@ async fn find_successor<R: Runtime>(
 
 async fn hand_over<R: Runtime>(
     raft: &RaftShard<R>,
+    object: &ObjectShard<R>,
     departure: Departure<R>,
     successor: ReplicaRecord,
 ) -> Result<ReplicaId> {
     let (group, term, links) = (raft.group(), departure.term, raft.router.links());
-    // Every node sends to the successor by now. What it has sent to this replica alone must arrive first.
+    // Every node, peer and router sends to the successor by now. What they have sent to this replica alone must arrive first.
     let propagated = async {
-        R::sleep(PROPAGATION + departure.routing_wait()).await;
-        round_trip(links).await;
+        let routers = object.probe_routers(PROBE_TIMEOUT).await;
+        R::sleep(PROPAGATION).await;
+        warn_of_late(object, routers, probe_nodes(links).await);
     };
     // Closing is final, so the successor must first prove that it stores entries.
     join(raft.qualify(successor.replica), propagated).await.0?;
@@ -130,9 +133,31 @@ async fn hand_over<R: Runtime>(
     leader
 }
 
-/// Waits for a message to reach every other node, and for its reply. A node that does not reply in a second is skipped.
-pub(super) async fn round_trip(links: &Links) {
-    if !planted(Bug::CloseBeforeRoundTrip) {
-        join_all(links.peers().into_keys().map(|peer| links.ask(peer, &Message::Ping))).await;
+/// Waits until every node, peer and router knows that the successor has declared its keys.
+pub(super) async fn announce<R: Runtime>(successor: &ObjectShard<R>, links: &Links) {
+    let (routers, nodes) = join(successor.probe_routers(PROBE_TIMEOUT), probe_nodes(links)).await;
+    warn_of_late(successor, routers, nodes);
+}
+
+/// Waits for a round trip to every other node. Returns those that did not reply within a second.
+async fn probe_nodes(links: &Links) -> Vec<PeerId> {
+    if planted(Bug::CloseBeforeRoundTrip) {
+        return Vec::new();
+    }
+    let late = async |peer| {
+        matches!(links.ask(peer, &Message::Ping).await, Err(RpcError::Undelivered(_))).then_some(peer)
+    };
+    join_all(links.peers().into_keys().map(late)).await.into_iter().flatten().collect()
+}
+
+/// The sender of a query notices that it has no reply, but that of a plain put cannot.
+fn warn_of_late<R: Runtime>(object: &ObjectShard<R>, routers: Vec<String>, nodes: Vec<PeerId>) {
+    let late = Vec::from_iter(nodes.iter().map(|node| format!("node {}", node.0)).chain(routers));
+    if !late.is_empty() {
+        tracing::warn!(
+            shard = object.name(),
+            unconfirmed = late.join(", "),
+            "transferring leadership without waiting for a slow connection; plain puts on it may be lost"
+        );
     }
 }

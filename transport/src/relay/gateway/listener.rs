@@ -205,7 +205,6 @@ impl Listener {
             (backend.released)(id).await;
         }
         let mut local = backend.connect().await?;
-        let began = tokio::time::Instant::now();
         let outcome = match (syn, &suffix) {
             (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
                 // The session would refuse the node itself while this connection lasts.
@@ -243,17 +242,7 @@ impl Listener {
             return Ok((local, None));
         };
         let address = Route { protocol: self.protocol, host, port: address.port(), options: None };
-        Ok((
-            local,
-            Some(Party {
-                id,
-                mode,
-                address,
-                user: user.or(certificate),
-                format: Format::of(&ack),
-                round_trip: began.elapsed(),
-            }),
-        ))
+        Ok((local, Some(Party { id, mode, address, user: user.or(certificate), format: Format::of(&ack) })))
     }
 }
 

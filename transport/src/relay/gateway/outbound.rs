@@ -120,9 +120,7 @@ impl Outbound {
 
         let (mut stream, expiry) = connect(&options, &self.route).await?;
         let login = (self.remote == Remote::Node).then_some(&account);
-        let began = Instant::now();
         let remote = Side::begin(&mut stream, login, &own).await?;
-        let round_trip = began.elapsed();
         if let Some(cause) = self.mismatch(backend, &own, &remote.ack) {
             return Err(refused(cause));
         }
@@ -143,14 +141,8 @@ impl Outbound {
         let mut socket = backend.connect().await?;
         let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
         let InitAck { zid: id, whatami: mode, .. } = remote.ack;
-        let party = Party {
-            id,
-            mode,
-            address: self.route.clone(),
-            user: None,
-            format: Format::of(&local.ack),
-            round_trip,
-        };
+        let party =
+            Party { id, mode, address: self.route.clone(), user: None, format: Format::of(&local.ack) };
         splice::join(local, remote, backend.lease).await?;
         Ok(Attempt::Opened((stream, expiry), socket, party))
     }

@@ -92,8 +92,14 @@ impl Connection<'_> {
                     if self.evicted.is_cancelled() {
                         self.farewell.lock().unpoisoned().receive(&batch)?;
                     }
-                    let replacement = editor
-                        .apply(&batch, &mut |message| self.inspector.received(&message.body, &mut state))?;
+                    let replacement = match &self.inspector.probed {
+                        Some(probed) if batch.priority != self.party.format.control => {
+                            probed.without_answers(&batch, self.party.format)?
+                        }
+                        _ => editor.apply(&batch, &mut |message| {
+                            self.inspector.received(&message.body, &mut state)
+                        })?,
+                    };
                     if replacement.is_some() || edited.is_some() {
                         let before = || read[..read.len() - unread.len() - batch.bytes.len()].to_vec();
                         edited

@@ -10,11 +10,12 @@ use std::io;
 use zenoh_codec::{RCodec, Zenoh080};
 use zenoh_protocol::common::imsg;
 use zenoh_protocol::core::{Priority, Reliability, WireExpr};
-use zenoh_protocol::network::{NetworkBody, Request, RequestId, Response, id, request, response};
+use zenoh_protocol::network::{NetworkBody, RequestId, Response, id, response};
 use zenoh_protocol::transport::{Frame, TransportBody, TransportSn, frame};
-use zenoh_protocol::zenoh::{Query, RequestBody, ResponseBody};
+use zenoh_protocol::zenoh::ResponseBody;
 
 use super::batch::{Batch, Format, invalid};
+use super::probes;
 
 /// The most queries that get an error, so that the errors need no share of the budget.
 const MAX_QUERIES: usize = 2_048;
@@ -83,8 +84,8 @@ impl Farewell {
     pub(super) fn take(&mut self, format: Format) -> io::Result<Option<Vec<u8>>> {
         let is_done = self.is_answered && self.unsent.is_empty();
         let Some((sn, priority)) = self.channel.as_mut().filter(|_| !is_done) else { return Ok(None) };
-        let probe =
-            (!std::mem::replace(&mut self.is_probed, true)).then(|| Ok(NetworkBody::Request(probe())));
+        let probe = (!std::mem::replace(&mut self.is_probed, true))
+            .then(|| Ok(NetworkBody::Request(probes::query(PROBE.0, PROBE.1))));
         let mut batches = Vec::new();
         for message in
             self.unsent.drain(..).map(|query| timeout(query).map(NetworkBody::Response)).chain(probe)
@@ -99,21 +100,6 @@ impl Farewell {
             *sn = sn.wrapping_add(1) & format.sn_mask;
         }
         Ok(Some(batches))
-    }
-}
-
-fn probe() -> Request {
-    Request {
-        id: PROBE.0,
-        wire_expr: PROBE.1.into(),
-        ext_qos: request::ext::QoSType::REQUEST,
-        ext_tstamp: None,
-        ext_nodeid: request::ext::NodeIdType::DEFAULT,
-        ext_target: request::ext::QueryTarget::DEFAULT,
-        ext_budget: None,
-        ext_timeout: None,
-        ext_ts_stack: None,
-        payload: RequestBody::Query(Query::default()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies the rules for declarations and gossip to the messages of one connection.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use super::declarations;
 use super::gossip::{self, Neighbors};
 use super::key_ids::{self, KeyIds, Renewal};
 use super::party::Party;
+use super::probes::Probed;
 use super::state::Protection;
 use super::subscriptions::Subscriber;
 use super::tokens::Tokens;
@@ -31,6 +32,8 @@ pub(super) struct Inspector<'a> {
     /// Of the received and of the sent messages.
     branches: Mutex<[Branches; 2]>,
     subscriber: Mutex<Subscriber>,
+    /// Only for a peer or router.
+    pub(super) probed: Option<Arc<Probed>>,
     pub(super) renewal: watch::Sender<Renewal>,
 }
 
@@ -52,6 +55,7 @@ impl<'a> Inspector<'a> {
             tokens: protection.is_dependent(party.id, party.mode).then(Mutex::default),
             branches: Mutex::default(),
             subscriber: Subscriber::new(&protection.subscriptions, party.mode).into(),
+            probed: (party.mode != WhatAmI::Client).then(|| protection.probes.connect(party.id)),
             renewal: watch::Sender::new(Renewal::NotNeeded),
         }
     }
@@ -96,7 +100,7 @@ impl<'a> Inspector<'a> {
                     .then(|| declarations::corrected(declare, self.party.mode))?
                     .map(messages)
             }
-            _ => None,
+            _ => self.probed.as_ref()?.take_answer(message).then(Vec::new),
         }
     }
 

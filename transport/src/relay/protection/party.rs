@@ -1,7 +1,5 @@
 //! The other end of a protected connection.
 
-use std::time::Duration;
-
 use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 
 use super::batch::Format;
@@ -14,6 +12,4 @@ pub(in crate::relay) struct Party {
     pub(in crate::relay) address: Route,
     pub(in crate::relay) user: Option<String>,
     pub(in crate::relay) format: Format,
-    /// As measured in the handshake.
-    pub(in crate::relay) round_trip: Duration,
 }
