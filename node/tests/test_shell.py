@@ -74,8 +74,10 @@ def test_a_variable_that_overrides_a_named_context_is_reported(shell, node, tmp_
 
 
 def test_a_list_of_a_series_says_what_it_selects(shell, grid):
-    grid.create_collection("levels", capture="silo/*/level", series="1d").put("silo/a/level", {"n": 5})
-    assert b"'levels/*/*' selects all their samples" in shell("odgm list levels --sum /n 2>&1")
+    levels = grid.create_collection("levels", capture="silo/*/level", series="1d")
+    for number in 2, 3:
+        levels.put("silo/a/level", {"n": number})
+    assert shell("odgm list levels --sum /n 2>&1") == b"3\n"
     assert shell("odgm list 'levels/*/*' --sum /n 2>&1") == b"5\n"
     assert b"lists every retained sample" in shell("odgm list 'silo/*/level' 2>&1")
     assert b"warning" not in shell("odgm list levels --values 2>&1")

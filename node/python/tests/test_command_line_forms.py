@@ -93,7 +93,7 @@ def test_wildcards_and_the_end_of_a_ttl_are_spelled_as_in_the_shell(things):
     assert things.get("rover").expires is None
 
 
-def test_a_pattern_selects_the_keys_of_a_series(grid, name, caplog):
+def test_a_pattern_selects_the_keys_of_a_series(grid, name):
     series, now = grid.create_collection(name, capture="mill/*/*", series="1d"), int(time.time())
     series.upload("mill/a/level", [(now - 300, 1), (now - 30, 3)])
     series.upload("mill/b/level", [(now - 40, 2)])
@@ -102,11 +102,19 @@ def test_a_pattern_selects_the_keys_of_a_series(grid, name, caplog):
     assert [item.json() for _, item in series.captured("mill/a/level")] == [3]
     assert [it.json() for it in series.history("mill/*/level", since="1h")] == [1, 2, 3]
     assert [it.json() for it in series.history("*", since=datetime.fromtimestamp(now - 60, timezone.utc))] == [2, 3, 4]
-    with pytest.raises(odgm.Unsupported, match="series"):
-        list(series.captured(where="/n > 1"))
-    assert series.sum("", "*/*") == 10 and not caplog.records
-    assert series.sum("") == 0 and list(series.list(where="/n > 1")) == []
-    assert caplog.text.count("'*/*' selects all their samples") == 2
+    assert (series.sum("", "*/*"), series.sum("", "**"), series.sum("")) == (10, 10, 9)
+
+
+@pytest.mark.parametrize("indexes", [{}, {"level": "/n"}])
+def test_filters_and_totals_read_the_newest_sample_of_each_key(grid, name, indexes):
+    series = grid.create_collection(name, capture=f"{name}/*", series="1d", partitions=2, indexes=indexes)
+    now = int(time.time())
+    for key, levels in {"a": (90, 10), "b": (5, 80), "c": (15, 12)}.items():
+        series.upload(f"{name}/{key}", [(now - 60, {"n": levels[0]}), (now - 30, {"n": levels[1]})])
+    low = {key: item.json()["n"] for key, item in series.captured(where="/n < 20")}
+    assert low == {f"{name}/a": 10, f"{name}/c": 12}
+    assert [it.json()["n"] for it in series.list(where="/n < 20", reverse=True, page_size=1)] == [12, 10]
+    assert (series.count(where="/n = 80"), series.count(where="/n = 90"), series.sum("/n")) == (1, 0, 102)
 
 
 def test_all_samples_of_a_series_are_selected_even_if_the_pattern_matches_its_capture(grid, name):

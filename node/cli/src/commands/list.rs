@@ -36,15 +36,7 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         output::say(&format!("warning: {hint}"));
     }
     let chunks = if is_total { chunks } else { list.pattern.requested(chunks) };
-    if names.is_series() && reads_fields && !chunks.contains('/') && chunks != "**" {
-        output::say(&format!(
-            "warning: the keys of a series have no values to filter or add up; '{collection}/{chunks}/*' selects all their samples"
-        ));
-    } else if names.is_series()
-        && !is_total
-        && list.pattern.captured.is_some()
-        && names.wanted_topic().is_none()
-    {
+    if names.is_series() && !is_total && list.pattern.captured.is_some() && names.wanted_topic().is_none() {
         output::say(&format!(
             "warning: this lists every retained sample; `odgm list {collection} --values` shows the newest of each key"
         ));

@@ -43,13 +43,13 @@ public:
         detail::check_expression("keys", keys);
         std::map<std::string, Item> items;
         const auto layout = client_.fetch_layout();
-        if (layout.is_series && !where.empty()) throw Refused({"UNSUPPORTED", "filters do not apply to the keys of a series"});
         for (const auto& capture : layout.captures) {
             if (!capture.intersects(keys)) continue;
             for_each(capture.pattern(keys, layout.is_series), {where}, [&](Item item) {
                 const auto name = capture.own_name(item.key);
                 if (!name || !detail::keys_intersect(keys, *name)) return;
-                auto found = layout.is_series ? get_stored(item.key) : std::optional(std::move(item));
+                // With a filter, the list has the sample that the node has examined.
+                auto found = layout.is_series && where.empty() ? get_stored(item.key) : std::optional(std::move(item));
                 if (found && found->encoding != "odgm/no-value") items.emplace(*name, std::move(*found));
             });
         }

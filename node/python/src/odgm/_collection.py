@@ -115,15 +115,17 @@ class Collection:
         keys = _encode.key_expression(_encode.with_zenoh_wildcards(keys), "keys")
         captures = [capture for capture in await self._client.captures(self.name, 0) if intersect(capture.keys, keys)]
         is_series = any(capture.is_series for capture in captures)
-        if is_series and (selection.get("where") or selection.get("at") is not None):
-            raise Unsupported("`where` and `at` do not apply to the keys of a series; read its `history`")
+        if is_series and selection.get("at") is not None:
+            raise Unsupported("`at` does not apply to the keys of a series; read its `history`")
         # All lists are created first, so that an age means the same moment in each.
         lists = [self.list(capture.pattern(keys), **selection) for capture in captures]
         for capture, items in zip(captures, lists, strict=True):
             async for item in items:
                 if (name := capture.own_name(item.key)) is None or not intersect(keys, name):
                     continue
-                found = await self._get(item.key, None, local=selection.get("local", False)) if is_series else item
+                # With a filter, the list has the sample that the node has examined.
+                needs_get = is_series and not selection.get("where")
+                found = await self._get(item.key, None, local=selection.get("local", False)) if needs_get else item
                 if found is not None and found.has_value:
                     yield name, found
 

@@ -1,7 +1,6 @@
 """Lists and aggregates over all partitions, page by page."""
 
 import heapq
-import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
@@ -40,7 +39,6 @@ _UNLIMITED = 2**63 - 1
 _HELD_BYTES = 16 << 20
 """The size of the pages of all partitions together."""
 _PAGE_BYTES_FORMATS = 8
-_log = logging.getLogger("odgm")
 
 
 class Selection(TypedDict, total=False):
@@ -105,19 +103,11 @@ class Listing:
         if not self._count:
             await self._follow_repartition()
             self._parameters["partition_by"] = self._client.separators[self._collection]
-            if self._parameters.get("where"):
-                await self._warn_of_series()
             while "at" in self._parameters and len(self._partitions) > 1:
                 try:
                     return await self._check_moment()
                 except WrongPartition:
                     await self._follow_repartition()
-
-    async def _warn_of_series(self) -> None:
-        selects_objects = "/" not in self._pattern and self._pattern != "**"
-        if selects_objects and any(it.is_series for it in await self._client.captures(self._collection, math.inf)):
-            message = "%s: the keys of a series have no values to filter or add up; %r selects all their samples"
-            _log.warning(message, self._collection, f"{self._pattern}/*")
 
     async def _check_moment(self) -> None:
         """Lists an empty range of each partition, so that a list of the past fails before it returns a part."""
@@ -188,8 +178,6 @@ class Listing:
         ):
             # With a limit, the node ends a long scan with a cursor instead of a timeout.
             parameters["limit"] = _UNLIMITED
-            if not self._parameters.get("where"):
-                await self._warn_of_series()
         while True:
             try:
                 ends = [

@@ -15,6 +15,7 @@ use super::read_ahead::ReadAhead;
 use super::refusal;
 use super::request::ListRead;
 use super::rows::{Row, RowSender};
+use super::series_keys::newest_of;
 use crate::ros::Mismatch;
 use crate::runtime::Runtime;
 use crate::state::series::SampleReader;
@@ -111,6 +112,9 @@ impl<R: Runtime> RequestHandler<R> {
             (list.keys_only || list.count_only) && !list.evaluates() && list.selection.thinning().is_none();
         let names = is_of_names.then(|| list.selection.clone().without_payloads());
         let selection = names.as_ref().unwrap_or(&list.selection);
+        // A list that includes the samples must not count the newest one twice.
+        let series =
+            self.series.rule().filter(|_| list.evaluates() && list.find.is_none() && selection.is_only(None));
         let rows: Rows<'_> = match &list.find {
             None if list.selection.is_of_samples() => {
                 let reader = SampleReader { view, selection, after: list.after.as_ref(), check: &check };
@@ -128,6 +132,11 @@ impl<R: Runtime> RequestHandler<R> {
                 let rows = view.list_backward(selection, list.after.as_ref(), &check).map_err(refusal::of)?;
                 Box::new(rows.map(|row| row.map(|(key, record)| (None, key, record))))
             }
+            // Indexes find no samples.
+            None if series.is_some() => Box::new(
+                view.list(selection, list.after.as_ref())
+                    .map(|row| row.map(|(key, record)| (None, key, record))),
+            ),
             None => {
                 let rows = view.candidates(selection, &list.filter, list.after.as_ref(), list.limit);
                 Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))
@@ -143,7 +152,12 @@ impl<R: Runtime> RequestHandler<R> {
         let evaluator = Evaluator::new(&list.filter, &list.aggregates);
         let pointers = list.pointers_into_stored();
         let rows = rows.map(|row| {
-            let (value, key, record) = row?;
+            let (value, key, mut record) = row?;
+            if series.as_ref().is_some_and(|rule| rule.is_series(&key))
+                && let Some(newest) = newest_of::<R>(view, &key, false)?
+            {
+                record = Record { time: newest.time, ..newest.record };
+            }
             let reads_fields = !pointers.is_empty() && record.value.encoding != Value::NONE_ENCODING;
             let terms = match reads_fields.then(|| decoder(&key)).flatten() {
                 Some(decoder) => {

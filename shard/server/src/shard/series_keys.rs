@@ -1,4 +1,4 @@
-//! The object of a series stands for its samples: a put adds one, and a get returns the newest.
+//! The object of a series stands for its samples: a put adds one, and a get, a filter or a total reads the newest.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use super::handler::RequestHandler;
 use super::request::PointRead;
 use crate::cluster::program::NAMED_SAMPLES;
 use crate::runtime::Runtime;
-use crate::state::series::{SampleReader, entries_of};
+use crate::state::series::{self as samples, SampleReader, entries_of};
 use crate::state::{CheckKind, Condition, ObjectView, Operation, Record, Step};
 
 impl<R: Runtime> RequestHandler<R> {
@@ -81,10 +81,7 @@ impl<R: Runtime> RequestHandler<R> {
         if !self.series.rule().is_some_and(|rule| rule.is_series(&point.key)) {
             return Ok(None);
         }
-        let samples = entries_of(&point.key.object);
-        let samples = if point.keys_only { samples.without_payloads() } else { samples };
-        let (reader, shard) = (SampleReader::new(view, &samples), self.encoder.shard());
-        let newest = reader.read(reader.newest(1, R::wall_clock())?)?.next().transpose()?;
+        let (newest, shard) = (newest_of::<R>(view, &point.key, point.keys_only)?, self.encoder.shard());
         Ok(newest.map(|it| Sample {
             key: self.encoder.keys().object(plane, &shard.collection, shard.partition, &point.key),
             ..self.record_reply(plane, &it.key, Record { time: it.time, ..it.record }, point.keys_only)
@@ -97,4 +94,16 @@ impl<R: Runtime> RequestHandler<R> {
             .head(&key.object)
             .is_ok_and(|head| head.is_some_and(|head| head.has_value && is_wanted(&head)))
     }
+}
+
+/// Returns the newest sample of a series. May block on disk I/O.
+pub(super) fn newest_of<R: Runtime>(
+    view: &ObjectView,
+    key: &ObjectKey,
+    keys_only: bool,
+) -> crate::Result<Option<samples::Sample>> {
+    let selection = entries_of(&key.object);
+    let selection = if keys_only { selection.without_payloads() } else { selection };
+    let reader = SampleReader::new(view, &selection);
+    Ok(reader.read(reader.newest(1, R::wall_clock())?)?.next().transpose()?)
 }
