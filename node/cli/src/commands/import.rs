@@ -19,6 +19,7 @@ mod rows;
 mod shape;
 pub(super) mod source;
 mod spreadsheet;
+pub(super) mod target;
 mod text;
 
 use std::io::IsTerminal;
@@ -33,7 +34,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use self::numbered::Numbered;
+use self::numbered::{Numbered, Reservation};
 use self::objects::Grouper;
 use self::record::{MAX_VALUE_BYTES, Problem};
 use self::source::{Contents, Source};
@@ -81,9 +82,10 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     let (source, contents, numbered) = joined(checking)
         .await
         .map_err(|problem| Failure::Refused(format!("{name}: {problem}. Nothing was imported")))?;
-    if let Some(numbered) = numbered {
-        numbered.check(client, &collection).await?;
-    }
+    let reservation = match numbered {
+        Some(numbered) => numbered.check(client, &collection).await?,
+        None => None,
+    };
     let say = |note: &str| {
         if format == Format::Text {
             output::say(note);
@@ -107,7 +109,7 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
             history => history != ImportHistory::Never,
         };
         let mut loader = Loader::new(client, &collection, options).await?;
-        expired = load(&mut loader, source, contents.keys).await.inspect_err(|_| {
+        expired = load(&mut loader, source, contents.keys, reservation).await.inspect_err(|_| {
             let stored = counted(loader.stored(), "key");
             say(&format!("the import is incomplete after at least {stored}; it is safe to run it again"));
         })?;
@@ -161,12 +163,20 @@ fn exceeds_history(described: &Value, contents: &Contents) -> bool {
 }
 
 /// Writes the keys of a checked source. Returns the number of those that were skipped because they had expired.
-async fn load(loader: &mut Loader, source: Source, keys: u64) -> Result<u64, Failure> {
+async fn load(
+    loader: &mut Loader,
+    source: Source,
+    keys: u64,
+    reservation: Option<Reservation<'_>>,
+) -> Result<u64, Failure> {
     let bar = progress::bar("importing", Some(keys), Unit::Items);
     let is_recording = source.series.is_some();
     let (sender, mut chunks) = mpsc::channel::<Vec<Write>>(READ_AHEAD);
     let reading = tokio::task::spawn_blocking(move || send_chunks(source, keys, &sender));
-    while let Some(chunk) = chunks.recv().await {
+    while let Some(mut chunk) = chunks.recv().await {
+        if let Some(reservation) = &reservation {
+            reservation.take_from(&mut chunk).await?;
+        }
         if is_recording {
             // The loader would not split the writes of one object to suit a slow link.
             for write in chunk {

@@ -5,7 +5,6 @@
 //! new revisions, and the event history is not imported.
 
 mod import;
-mod target;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

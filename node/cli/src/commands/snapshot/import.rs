@@ -9,8 +9,8 @@ use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_shard_server::state::{ObjectView, Record, Selection};
 use odgm_transport::wire;
 
-use super::target::Target;
 use crate::commands::import::objects::{Grouper, PIECE_KEYS, Piece};
+use crate::commands::import::target::Target;
 use crate::commands::progress::{self, Unit};
 use crate::output::Failure;
 

@@ -40,6 +40,23 @@ fn a_second_file_replaces_numbered_rows_only_on_request() {
 }
 
 #[test]
+fn of_concurrent_imports_with_one_prefix_only_one_succeeds() {
+    let node = Node::start();
+    let files = ["1", "2", "3", "4"].map(|n| save(&node, n, &format!("n\n{}", format!("{n}\n").repeat(50))));
+    for prefix in ["a", "b", "c", "d", "e"] {
+        let import = |file| node.run(&["import", "default", file, "--id-from-row", "--id-prefix", prefix]);
+        let outputs = std::thread::scope(|scope| {
+            files.each_ref().map(|file| scope.spawn(move || import(file))).map(|it| it.join().unwrap())
+        });
+        let winners =
+            Vec::from_iter((1..).zip(&outputs).filter(|(_, output)| output.status.success()).map(|(n, _)| n));
+        assert_eq!(winners.len(), 1, "{outputs:?}");
+        let (pattern, filter) = (format!("default/{prefix}*"), format!("/n = {}", winners[0]));
+        assert_eq!(node.done(&["list", &pattern, "--where", &filter, "--count"]), "50");
+    }
+}
+
+#[test]
 fn the_header_is_found_without_the_name_of_a_column() {
     let node = Node::start();
     let file = save(&node, "rows", "r1,87\nr2,45\n");

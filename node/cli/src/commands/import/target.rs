@@ -8,29 +8,32 @@ use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value};
 use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
 
+use super::objects::Piece;
 use crate::backup::now_unix_ms;
-use crate::commands::import::objects::Piece;
 use crate::commands::list::selected;
 
 /// Maximum size of an object that is sent as a transaction in JSON.
 const JSON_BYTES: usize = 8 << 20;
 
 /// The collection of an import.
-pub(super) struct Target<'a> {
-    client: &'a GridClient,
-    collection: &'a CollectionName,
-    has_conditions: bool,
+pub(in crate::commands) struct Target<'a> {
+    pub(super) client: &'a GridClient,
+    pub(super) collection: &'a CollectionName,
+    pub(super) has_conditions: bool,
 }
 
 impl<'a> Target<'a> {
-    pub(super) async fn new(client: &'a GridClient, collection: &'a CollectionName) -> Result<Self> {
+    pub(in crate::commands) async fn new(
+        client: &'a GridClient,
+        collection: &'a CollectionName,
+    ) -> Result<Self> {
         let meta = client.meta(collection).await?;
         let has_conditions = matches!(meta.replication.as_str(), "raft" | "none");
         Ok(Target { client, collection, has_conditions })
     }
 
     /// Returns the keys of an object, or at least `limit` of them.
-    pub(super) async fn keys(&self, object: &ObjectId, limit: usize) -> Result<Vec<ObjectKey>> {
+    pub(in crate::commands) async fn keys(&self, object: &ObjectId, limit: usize) -> Result<Vec<ObjectKey>> {
         let partition = Some(self.client.partition(self.collection, object).await?);
         let selected =
             Selected { partition, page: limit, ..selected(self.collection, format!("{object}/**")) };
@@ -48,7 +51,7 @@ impl<'a> Target<'a> {
     }
 
     /// Returns whether one conditional command can write an object. A transaction in JSON has no attachments.
-    pub(super) fn can_create(&self, piece: &Piece) -> bool {
+    pub(in crate::commands) fn can_create(&self, piece: &Piece) -> bool {
         let mut values = piece.writes.iter().filter_map(|write| write.value.as_ref());
         let fits_json = piece.bytes <= JSON_BYTES && values.all(|value| value.attachment.is_none());
         self.has_conditions && !piece.is_continued && (piece.writes.len() == 1 || fits_json)
@@ -56,7 +59,7 @@ impl<'a> Target<'a> {
 
     /// Writes the keys of an object atomically. Returns the number of those that had not expired, or `None` if
     /// the object exists.
-    pub(super) async fn create(&self, writes: &[Write]) -> Result<Option<u64>> {
+    pub(in crate::commands) async fn create(&self, writes: &[Write]) -> Result<Option<u64>> {
         retried(async || {
             let live = unexpired(writes, now_unix_ms());
             let is_created = match live.as_slice() {
