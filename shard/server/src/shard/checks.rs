@@ -12,7 +12,7 @@ use super::handler::RequestHandler;
 use super::quota::{is_large_put, is_renewal};
 use super::refusal;
 use crate::cluster::program::APPLICATION_COMMANDS;
-use crate::replication::{Role, memory_policy, queue};
+use crate::replication::{MaintainedBy, Role, memory_policy, queue};
 use crate::runtime::Runtime;
 use crate::state::{Command, Operation};
 
@@ -28,7 +28,12 @@ impl<R: Runtime> RequestHandler<R> {
             return Ok(());
         }
         let history = self.state.view().history().map_err(refusal::of)?;
-        Err(self.compacted("the collection has a different incarnation", history.oldest))
+        let mut message = "the collection has a different incarnation".to_owned();
+        if self.state.capabilities().maintained_by == MaintainedBy::EachReplica {
+            message +=
+                " on each replica, and a replica that starts to serve publishes its recent changes again";
+        }
+        Err(self.compacted(message, history.oldest))
     }
 
     /// Rejects the request if this replica's status says that it is not serving. The barrier and the log make

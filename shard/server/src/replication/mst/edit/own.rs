@@ -147,6 +147,11 @@ impl Edit<'_> {
                     slots.extend(self.expire(key)?);
                 } else if entries > RemovalBudget::LOG_ENTRY.entries {
                     // One tombstone covers all entries. A smaller object waits for the next command.
+                    tracing::warn!(
+                        object = %key.object,
+                        entries,
+                        "a large object expires as if it were deleted now, even if an unreachable replica has renewed it"
+                    );
                     let operation = Operation::Delete { key: key.clone(), if_revision: None };
                     slots.extend(self.command(me, Command { rid: None, operation }, u64::MAX)?.1);
                 }
