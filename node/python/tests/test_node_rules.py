@@ -125,3 +125,19 @@ def test_http_has_one_total_and_keeps_its_replies_for_each_partition(node, thing
         assert json.load(refused.value)["code"] == code
     with pytest.raises(odgm.WrongPartition, match="partition_by"):
         things.transaction(then=[odgm.Delete(f"r{number}") for number in range(30)])
+
+
+def test_a_foreign_incarnation_in_mst_is_explained(grid, name):
+    twins = grid.create_collection(name, replication="mst")
+    with pytest.raises(odgm.Compacted, match="publishes its recent changes again"):
+        twins.put("a", 1, incarnation="1" * 32)
+
+
+def test_the_log_warns_when_a_large_mst_object_expires(node, grid, name):
+    twins = grid.create_collection(name, replication="mst", partitions=1)
+    twins.put_many({f"large/{number}": number for number in range(10_001)} | {"small/0": 0})
+    for key in "small", "large":
+        twins.put(key, "x", ttl=1)
+    until(lambda: twins.count("**") == 0)
+    (warning,) = [line for line in (node.directory / "log").read_text().splitlines() if "a large object expires" in line]
+    assert "10001" in warning
