@@ -153,7 +153,7 @@ private:
         if (op == "at_exit") return at_exit_ = step.at("steps");
         if (op == "moves") return moves(step);
         if (op == "locks") return lock_many(key, step.at("count").get<std::size_t>());
-        if (op == "captured") return captured(key);
+        if (op == "captured") return captured(key, step);
         if (op == "stored_key") return things_->stored_key(key);
         if (op == "captured_key") return things_->captured_key(key).value_or("");
         if (op == "cancel") return cancel_.request(), claims_.erase(id);
@@ -213,9 +213,7 @@ private:
     Json list(const Json& step) {
         odgm::ListOptions options;
         SET(start), SET(stop), SET(limit), SET(page_size), SET(reverse);
-        if (const auto where = step.value("where", Json()); !where.is_null()) {
-            options.where.emplace_back(where.at(0).get<std::string>(), where.at(1).get<std::string>(), where.at(2));
-        }
+        options.where = filters(step);
         auto keys = Json::array();
         things_->for_each(text(step, "pattern", "*"), options, [&](const odgm::Item& item) {
             keys.push_back(item.key);
@@ -278,9 +276,15 @@ private:
         return {};
     }
 
-    Json captured(const std::string& keys) {
+    static std::vector<odgm::Filter> filters(const Json& step) {
+        const auto where = step.value("where", Json());
+        if (where.is_null()) return {};
+        return {odgm::Filter(where.at(0).get<std::string>(), where.at(1).get<std::string>(), where.at(2))};
+    }
+
+    Json captured(const std::string& keys, const Json& step) {
         auto values = Json::object();
-        for (const auto& [name, item] : things_->captured(keys)) values[name] = item.value;
+        for (const auto& [name, item] : things_->captured(keys, filters(step))) values[name] = item.value;
         return values;
     }
 

@@ -179,6 +179,16 @@ def test_filters_have_the_operators_of_python(cpp: Driver, things: odgm.Collecti
     assert cpp.fails("list", where=["/n", "=<", 1]) == "INVALID_PARAMETER"
 
 
+def test_a_filter_reads_the_newest_sample_of_each_key(grid: odgm.Grid, node: Node) -> None:
+    prefix = uuid.uuid4().hex
+    levels = create(grid, capture=f"{prefix}/*", series="1d")
+    for key, level in ("a", 90), ("b", 5), ("a", 10), ("b", 80):
+        levels.put(f"{prefix}/{key}", f'{{"n": {level}}}', encoding="application/json")
+    with Driver("address") as cpp:
+        cpp.connect(node.endpoint, levels.name)
+        assert cpp("captured", key="**", where=["/n", "<", 20]) == {f"{prefix}/a": '{"n": 10}'}
+
+
 @pytest.mark.parametrize("shape", [{}, {"object_chunks": 1}, {"object_chunks": 2, "strip_prefix": True}])
 def test_captured_keys_have_their_own_names(grid: odgm.Grid, node: Node, shape: dict[str, int]) -> None:
     prefix = uuid.uuid4().hex
