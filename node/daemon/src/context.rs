@@ -75,8 +75,12 @@ impl NodeContext {
         };
         let volume = stores.volume_guard(&disk.raft_router)?;
         let enrolment = Enrolment::new(stores.disk.clone(), stores.dir.clone(), identity);
-        let replicas =
-            LocalReplicas { member: member.clone(), stores: stores.clone(), enrolment: enrolment.clone() };
+        let replicas = LocalReplicas {
+            member: member.clone(),
+            stores: stores.clone(),
+            enrolment: enrolment.clone(),
+            client: client.clone(),
+        };
         let supervisor = Supervisor::new(Arc::new(replicas), stores.clone(), volume.clone(), &factory);
         let host = Arc::new(ShardHost {
             member: member.clone(),

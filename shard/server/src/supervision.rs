@@ -10,6 +10,7 @@ mod host;
 mod incomplete;
 mod messages;
 mod probe;
+mod probes;
 mod reconfigure;
 mod repair;
 mod restore;
@@ -23,6 +24,6 @@ pub use incomplete::WAIT_FOR_OTHERS;
 pub use messages::Request;
 pub use reconfigure::reconfigure;
 pub use supervisor::{Claim, Supervisor};
-pub use transfer::{successors, transfer};
+pub use transfer::{STOPPING, successors, transfer};
 
 pub use crate::liveness::NODE_MESSAGE;

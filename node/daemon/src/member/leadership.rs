@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Role, ShardState};
@@ -27,13 +28,23 @@ pub(crate) async fn transfer(
     supervision::transfer(raft, object, candidates.to_vec()).await
 }
 
-/// Transfers the leadership of all groups that this node leads, where another replica can take over.
+/// Transfers the leadership of all groups that this node leads or has agreed to lead, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(member: &Arc<Member>) {
-    let mut rafts: Vec<Arc<RaftShard<CoreRuntime>>> =
-        member.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
-    rafts.extend(member.system().map(|system| system.raft.clone()));
+    let shards = member.shards.all();
+    let retired = join_all(shards.iter().map(|(_, running)| running.object.retire()));
+    let _ = tokio::time::timeout(LONGEST_TRANSFER, retired).await;
+
     let mut tasks = JoinSet::new();
-    for raft in rafts {
+    for raft in shards.into_iter().filter_map(|(_, running)| running.replica.raft.clone()) {
+        let member = member.clone();
+        tasks.spawn(async move {
+            // A leader that was just elected does not know yet which replicas have caught up.
+            let voters = raft.status().borrow().voters.clone();
+            let others = voters.into_iter().filter(|(_, node)| is_connected(&member, *node));
+            transfer_to_any(&member, &raft, others.map(|(replica, _)| replica).collect()).await
+        });
+    }
+    if let Some(raft) = member.system().map(|system| system.raft.clone()) {
         let member = member.clone();
         tasks.spawn(async move { transfer_leadership(&member, &raft, |_| true).await });
     }
@@ -50,17 +61,19 @@ pub(crate) async fn transfer_leadership(
     raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
 ) -> bool {
-    let status = raft.status().borrow().clone();
-    if status.role != Role::Serving {
-        return false;
-    }
     let ready = supervision::successors(raft).into_iter().filter(|ready| may_lead(&ready.node));
-    let candidates: Vec<ReplicaId> = ready.map(|ready| ready.replica).collect();
-    if candidates.is_empty() {
+    transfer_to_any(member, raft, ready.map(|ready| ready.replica).collect()).await
+}
+
+async fn transfer_to_any(member: &Member, raft: &RaftShard<CoreRuntime>, candidates: Vec<ReplicaId>) -> bool {
+    if raft.status().borrow().role != Role::Serving || candidates.is_empty() {
         return false;
     }
     let transferred = transfer(member, raft, &candidates).await;
-    if let Err(error) = &transferred {
+    // Nothing is wrong if the whole cluster stops.
+    if let Err(error) = &transferred
+        && !error.to_string().ends_with(supervision::STOPPING)
+    {
         tracing::warn!(group = %raft.group(), %error, "failed to transfer leadership");
     }
     transferred.is_ok()
@@ -71,8 +84,13 @@ pub(crate) async fn transfer_leadership(
 pub(crate) async fn campaign_if_leader_is_gone(member: &Member, raft: &RaftShard<CoreRuntime>) {
     let status = raft.status().borrow().clone();
     let Some(serving) = status.serving else { return };
-    let gone = serving != member.node && !member.links.peers().keys().any(|peer| peer.0 == serving.0);
+    let gone = serving != member.node && !is_connected(member, serving);
     if gone && let Err(error) = raft.campaign().await {
         tracing::debug!(group = %raft.group(), %error, "failed to start an early election");
     }
+}
+
+/// Returns whether another node is in the cluster session.
+fn is_connected(member: &Member, node: NodeId) -> bool {
+    member.links.peers().keys().any(|peer| peer.0 == node.0)
 }

@@ -19,6 +19,7 @@ use odgm_storage::composite::Damage;
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::snapshot::RaftSnapshotStorage;
 use odgm_storage::{Result, log};
+use odgm_transport::Session;
 use odgm_transport::timer::BoxFuture;
 
 use crate::directory::enrolment::Enrolment;
@@ -31,6 +32,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) member: Arc<Member>,
     pub(crate) stores: Arc<Stores>,
     pub(crate) enrolment: Arc<Enrolment>,
+    pub(crate) client: Arc<dyn Session>,
 }
 
 impl VolumeHost<CoreRuntime> for LocalReplicas {
@@ -75,6 +77,10 @@ impl Host<CoreRuntime> for LocalReplicas {
 
     fn object(&self, group: GroupId) -> Option<Arc<ObjectShard<CoreRuntime>>> {
         Some(self.member.shards.get(group)?.object.clone())
+    }
+
+    fn client_session(&self) -> Option<Arc<dyn Session>> {
+        Some(self.client.clone())
     }
 
     fn damage(&self) -> BTreeMap<GroupId, Damage> {

@@ -136,6 +136,53 @@ async fn a_transfer_names_the_peer_that_it_could_not_wait_for() {
     assert_eq!([warning(leader), warning(leader + 2)], [None, None]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_that_stops_during_a_transfer_hands_the_partition_on() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let leader = cluster.await_serving("default");
+    let target = (leader + 1) % 3;
+    let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
+    let (peer, stop) = (connect_through(&links, &[]).await, Arc::new(AtomicBool::new(false)));
+    links.iter().for_each(|link| link.there().delay(Duration::from_millis(400)));
+    let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
+    let client = cluster.client(leader).await;
+    let transfer = tokio::spawn(async move {
+        let to = format!("odgm-{target}");
+        client.admin("shards/default/0", Some("transfer"), &[("to", &to)], None).await
+    });
+    // The slow link keeps the target standing by for 800 ms.
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    assert_eq!(cluster[target].terminate(), Some(0));
+    transfer.abort();
+
+    stop.store(true, Ordering::Relaxed);
+    let published = publishing.await.unwrap();
+    let revision = || cluster[leader].shard("default").unwrap()["revision"].as_u64().unwrap();
+    odgm_harness::until("all puts are applied", || revision() == published);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_waits_for_a_router_of_a_third_node() {
+    let settings = vec!["zenoh.mode=router".to_owned()];
+    let cluster = Cluster::start(&Setup { partitions: 1, settings, ..Setup::default() });
+    let leader = cluster.await_serving("default");
+    let (target, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let links = [target, third].map(|node| TcpProxy::to(cluster[node].endpoint()));
+    let (router, stop) =
+        (connect_through(&links, &[("mode", "'router'")]).await, Arc::new(AtomicBool::new(false)));
+    [links[1].there(), links[1].back()].iter().for_each(|way| way.delay(Duration::from_millis(300)));
+    let publishing = tokio::spawn(publish(router.clone(), stop.clone()));
+    let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();
+    odgm_harness::until("the first put is applied", || revision() > 0);
+
+    for node in [target, leader] {
+        cluster[0].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{node}")]);
+    }
+    stop.store(true, Ordering::Relaxed);
+    let published = publishing.await.unwrap();
+    odgm_harness::until("all puts are applied", || revision() == published);
+}
+
 /// Opens a session that connects to each node by its own link, and has found the partition.
 async fn connect_through(links: &[TcpProxy], settings: &[(&str, &str)]) -> Session {
     let mut config = zenoh::Config::default();
@@ -145,7 +192,8 @@ async fn connect_through(links: &[TcpProxy], settings: &[(&str, &str)]) -> Sessi
     config.insert_json5("scouting", "{multicast: {enabled: false}, gossip: {enabled: false}}").unwrap();
     settings.iter().for_each(|(key, value)| config.insert_json5(key, value).unwrap());
     let peer = zenoh::open(config).await.unwrap();
-    eventually("all nodes are connected", async || peer.info().peers_zid().await.count() == 3).await;
+    let connected = async || peer.info().peers_zid().await.count() + peer.info().routers_zid().await.count();
+    eventually("all nodes are connected", async || connected().await == links.len()).await;
     zenoh_client::until(&peer, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
     peer
 }

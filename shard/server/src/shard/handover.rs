@@ -43,6 +43,8 @@ pub(super) struct Handover<T> {
     step: Step<T>,
     /// The requests that the previous leader served and whose copies may still arrive, and until when.
     expected: Option<(Served, Duration)>,
+    /// Whether the node is stopping.
+    is_retired: bool,
 }
 
 #[derive(Debug)]
@@ -90,7 +92,7 @@ pub(super) enum Verdict<T> {
 
 impl<T> Handover<T> {
     pub(super) fn new() -> Self {
-        Handover { step: Step::Idle, expected: None }
+        Handover { step: Step::Idle, expected: None, is_retired: false }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -103,7 +105,7 @@ impl<T> Handover<T> {
 
     /// Returns whether a request that is dropped now may be a new one, which no other replica has received.
     pub(super) fn drops_in_doubt(&self) -> bool {
-        matches!(self.step, Step::Idle | Step::Draining { serves: true, .. })
+        !self.leaves_reads()
     }
 
     /// Returns whether the reads that arrive now are left to the other replica.
@@ -116,9 +118,19 @@ impl<T> Handover<T> {
         self.begin(Step::Recording(Vec::new()))
     }
 
-    /// Starts the successor's side. Returns `false` during another hand-over.
+    /// Refuses to become a successor from now on. A hand-over that has begun continues.
+    pub(super) fn retire(&mut self) {
+        self.is_retired = true;
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired
+    }
+
+    /// Starts the successor's side. Returns `false` during another hand-over, or after [`Handover::retire`].
     pub(super) fn stand_by(&mut self, term: u64, now: Duration) -> bool {
-        self.begin(Step::Standby { term, until: now + STANDBY, held: Vec::new(), served: None })
+        !self.is_retired
+            && self.begin(Step::Standby { term, until: now + STANDBY, held: Vec::new(), served: None })
     }
 
     fn begin(&mut self, step: Step<T>) -> bool {
@@ -242,6 +254,15 @@ mod tests {
         successor.observe(8, true, STANDBY);
         assert_eq!([2, 2].map(|content| put(&mut successor, content)), [Verdict::Drop(2), Verdict::Serve(2)]);
         assert!(successor.drops_in_doubt() && !leader.drops_in_doubt());
+    }
+
+    #[test]
+    fn a_retired_replica_finishes_its_hand_over_and_only_leaves_afterwards() {
+        let mut successor = holding(&[1]);
+        successor.retire();
+        assert!(successor.succeed(7, &[], START));
+        assert_eq!(successor.observe(8, true, START), [1]);
+        assert!(!successor.stand_by(8, START) && successor.record());
     }
 
     #[test]

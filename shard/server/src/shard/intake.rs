@@ -143,7 +143,7 @@ impl Intake {
         let request = match ticket {
             Some(ticket) => QueuedRequest { incoming, ticket },
             // The other replica may serve the request, so a refusal could be false.
-            None if is_shared && !handover.is_idle() => return,
+            None if is_shared && !handover.is_idle() => return self.count_dropped(&handover, &incoming),
             None => return self.reject(incoming),
         };
         if !is_shared {
@@ -151,14 +151,15 @@ impl Intake {
         }
         match handover.receive(request, |request| self.identify(&request.incoming)) {
             Verdict::Serve(request) => self.enqueue(request),
-            // The sender of a query notices that it has no reply, but that of a plain put cannot.
-            Verdict::Drop(QueuedRequest { incoming: Incoming::Sample(_), .. })
-                if handover.drops_in_doubt() =>
-            {
-                self.metrics
-                    .sample_refused(&Refusal::new(Code::Unavailable, "another replica may have run it"));
-            }
-            Verdict::Held | Verdict::Drop(_) => {}
+            Verdict::Drop(request) => self.count_dropped(&handover, &request.incoming),
+            Verdict::Held => {}
+        }
+    }
+
+    /// The sender of a query notices that it has no reply, but that of a plain put cannot.
+    fn count_dropped(&self, handover: &Handover<QueuedRequest>, incoming: &Incoming) {
+        if matches!(incoming, Incoming::Sample(_)) && handover.drops_in_doubt() {
+            self.metrics.sample_refused(&Refusal::new(Code::Unavailable, "another replica may have run it"));
         }
     }
 

@@ -3,8 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use odgm_transport::session::Probe;
+use odgm_transport::Session;
 use openraft_rt::Instant as _;
 
 use super::ObjectShard;
@@ -60,15 +59,20 @@ impl<R: Runtime> ObjectShard<R> {
             .is_some_and(|intake| intake.handover().succeed(of_term, fingerprints, R::uptime()))
     }
 
-    /// Waits for a round trip to each peer or router that is no node. Returns those that did not answer within `limit`.
-    pub(crate) async fn probe_routers(&self, limit: Duration) -> Vec<String> {
-        let session = self.session.clone();
-        if !session.blocks() {
-            return Vec::new();
+    /// Refuses to succeed a leader from now on, because the node is stopping. Waits for the end of an accepted hand-over.
+    pub async fn retire(&self) {
+        self.intake.upgrade().inspect(|intake| intake.handover().retire());
+        while self.intake.upgrade().is_some_and(|intake| intake.handover().stands_by()) {
+            R::sleep(POLL).await;
         }
-        let probes = R::blocking_on_network(move || session.probe_routers()).await;
-        let late = async |Probe { peer, answered, .. }| R::timeout(limit, answered).await.err().map(|_| peer);
-        join_all(probes.into_iter().map(late)).await.into_iter().flatten().collect()
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.intake.upgrade().is_some_and(|intake| intake.handover().is_retired())
+    }
+
+    pub(crate) fn session(&self) -> Arc<dyn Session> {
+        self.session.clone()
     }
 
     /// Returns the collection and the partition, as in `users/0`.

@@ -10,8 +10,9 @@ use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Source};
 use super::messages::{LogEnd, Message, Reply, Request};
+use super::probes::{probe_cluster, probe_routers};
 use super::supervisor::Supervisor;
-use super::transfer::announce;
+use super::transfer::STOPPING;
 use crate::cluster::ReplicaRecord;
 use crate::liveness::encode;
 use crate::replication::Role;
@@ -33,10 +34,18 @@ impl<R: Runtime> Supervisor<R> {
     async fn reply(&self, message: Message, from: PeerId) -> Option<Reply> {
         match message {
             Message::Ping => {}
+            Message::Probe { shard } => {
+                if let Some(session) = self.host.client_session() {
+                    probe_routers::<R>(session, &shard).await;
+                }
+            }
             Message::StandBy { group, term } => {
                 let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
-                object.stand_by(term).await.then_some(())?;
-                announce(&object, self.links()).await;
+                if !object.stand_by(term).await {
+                    return object.is_retired().then(|| Reply::Refused(STOPPING.to_owned()));
+                }
+                // Afterwards, every node, peer and router knows that this replica has declared its keys.
+                probe_cluster(&object, self.links()).await;
             }
             Message::Succeed { group, term, served } => {
                 self.host.object(group)?.succeed(term, &served).then_some(())?

@@ -8,6 +8,7 @@ use odgm_storage::Result;
 use odgm_storage::composite::Damage;
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::snapshot::RaftSnapshotStorage;
+use odgm_transport::Session;
 use odgm_transport::timer::BoxFuture;
 
 use crate::cluster::Replication;
@@ -38,6 +39,11 @@ pub trait Host<R: Runtime>: VolumeHost<R> {
 
     /// Returns the part of a running replica that serves clients.
     fn object(&self, group: GroupId) -> Option<Arc<ObjectShard<R>>>;
+
+    /// Returns the session that clients connect to, if peers and routers can.
+    fn client_session(&self) -> Option<Arc<dyn Session>> {
+        None
+    }
 
     /// Returns the damage that the storage has found.
     fn damage(&self) -> BTreeMap<GroupId, Damage>;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::condition::Source;
+use super::probes::PROBE_TIMEOUT;
 use crate::liveness::{decode, encode};
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
@@ -30,6 +31,8 @@ impl Request {
 pub(super) enum Message {
     /// Requests an immediate reply.
     Ping,
+    /// Requests a reply after a round trip to the receiver's peers and routers, for the transfer of a shard.
+    Probe { shard: String },
     /// Makes the receiver's replica declare its keys and hold requests, to succeed the leader of `term`.
     StandBy { group: GroupId, term: u64 },
     /// Tells a replica that stands by which requests the sender has served.
@@ -90,7 +93,12 @@ impl Rpc for Message {
     }
 
     fn delivery(&self, _: usize) -> (Class, Duration) {
-        (Class::Control, Duration::from_secs(if *self == Message::Ping { 1 } else { 2 }))
+        let timeout = match self {
+            Message::Ping => Duration::from_secs(1),
+            Message::Probe { .. } => PROBE_TIMEOUT + Duration::from_millis(200),
+            _ => Duration::from_secs(2),
+        };
+        (Class::Control, timeout)
     }
 }
 

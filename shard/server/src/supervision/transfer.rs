@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
-use odgm_transport::link::{Links, PeerId, RpcError};
+use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
 use super::messages::Message;
+use super::probes::await_requests;
 use crate::cluster::ReplicaRecord;
 use crate::planted::{Bug, planted};
 use crate::replication::raft::RaftShard;
@@ -17,10 +18,8 @@ use crate::runtime::Runtime;
 use crate::shard::{DRAIN, Departure, ObjectShard};
 use crate::{Error, Result};
 
-/// Time for the messages that have reached a node to pass its relay and zenoh, and for declarations to travel on.
-const PROPAGATION: Duration = Duration::from_millis(50);
-/// How long a peer or router may take to answer. The successor holds all requests meanwhile.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Why the replica of a stopping node refuses to stand by. It ends the error of a [`transfer`] without another candidate.
+pub const STOPPING: &str = "the target is stopping";
 /// Interval at which the candidates are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long they are asked, in addition to the time in which they may still be draining after a transfer.
@@ -51,7 +50,7 @@ pub fn transfer<R: Runtime>(
 ) -> BoxFuture<'static, Result<ReplicaId>> {
     let task = R::spawn(async move {
         match object.filter(|object| object.answers()) {
-            Some(object) => find_successor(&raft, &object, &candidates).await,
+            Some(object) => find_successor(&raft, &object, candidates).await,
             None => raft.transfer_leader_to_any(&candidates).await,
         }
     });
@@ -61,21 +60,31 @@ pub fn transfer<R: Runtime>(
 async fn find_successor<R: Runtime>(
     raft: &RaftShard<R>,
     object: &Arc<ObjectShard<R>>,
-    candidates: &[ReplicaId],
+    mut candidates: Vec<ReplicaId>,
 ) -> Result<ReplicaId> {
     let (group, links, until) = (raft.group(), raft.router.links(), R::uptime() + DRAIN + RETRY_FOR);
     loop {
         let status = raft.status().borrow().clone();
         if status.role != Role::Serving {
-            return raft.transfer_leader_to_any(candidates).await;
+            return raft.transfer_leader_to_any(&candidates).await;
         }
-        for successor in successors(raft).into_iter().filter(|ready| candidates.contains(&ready.replica)) {
+        let mut ready = successors(raft);
+        ready.retain(|ready| candidates.contains(&ready.replica));
+        for successor in ready {
             let Some(departure) = object.depart() else { break };
             match links.ask(PeerId(successor.node.0), &Message::StandBy { group, term: departure.term }).await
             {
                 Ok(_) => return hand_over(raft, object, departure, successor).await,
                 // With a node of an earlier version, requests fail as they do during an election.
                 Err(RpcError::Unsupported) => return raft.transfer_leader_to_any(&[successor.replica]).await,
+                Err(RpcError::Rejected(reason)) if reason == STOPPING => {
+                    candidates.retain(|candidate| *candidate != successor.replica);
+                    if candidates.is_empty() {
+                        return Err(Error::Unavailable(format!(
+                            "leadership was not transferred: {STOPPING}"
+                        )));
+                    }
+                }
                 Err(_) => {}
             }
         }
@@ -98,11 +107,7 @@ async fn hand_over<R: Runtime>(
 ) -> Result<ReplicaId> {
     let (group, term, links) = (raft.group(), departure.term, raft.router.links());
     // Every node, peer and router sends to the successor by now. What they have sent to this replica alone must arrive first.
-    let propagated = async {
-        let routers = object.probe_routers(PROBE_TIMEOUT).await;
-        R::sleep(PROPAGATION).await;
-        warn_of_late(object, routers, probe_nodes(links).await);
-    };
+    let propagated = await_requests(object, links);
     // Closing is final, so the successor must first prove that it stores entries.
     join(raft.qualify(successor.replica), propagated).await.0?;
     let served = departure.try_close().await.or_else(|| planted(Bug::EmptyListAfterStop).then(Vec::new));
@@ -128,36 +133,10 @@ async fn hand_over<R: Runtime>(
     };
     match leader {
         Ok(_) => departure.finish().await,
-        Err(_) => raft.resign(term, successor.replica).await,
+        Err(_) => {
+            tracing::warn!(shard = object.name(), "plain puts are lost until the shard has a new leader");
+            raft.resign(term, successor.replica).await;
+        }
     }
     leader
-}
-
-/// Waits until every node, peer and router knows that the successor has declared its keys.
-pub(super) async fn announce<R: Runtime>(successor: &ObjectShard<R>, links: &Links) {
-    let (routers, nodes) = join(successor.probe_routers(PROBE_TIMEOUT), probe_nodes(links)).await;
-    warn_of_late(successor, routers, nodes);
-}
-
-/// Waits for a round trip to every other node. Returns those that did not reply within a second.
-async fn probe_nodes(links: &Links) -> Vec<PeerId> {
-    if planted(Bug::CloseBeforeRoundTrip) {
-        return Vec::new();
-    }
-    let late = async |peer| {
-        matches!(links.ask(peer, &Message::Ping).await, Err(RpcError::Undelivered(_))).then_some(peer)
-    };
-    join_all(links.peers().into_keys().map(late)).await.into_iter().flatten().collect()
-}
-
-/// The sender of a query notices that it has no reply, but that of a plain put cannot.
-fn warn_of_late<R: Runtime>(object: &ObjectShard<R>, routers: Vec<String>, nodes: Vec<PeerId>) {
-    let late = Vec::from_iter(nodes.iter().map(|node| format!("node {}", node.0)).chain(routers));
-    if !late.is_empty() {
-        tracing::warn!(
-            shard = object.name(),
-            unconfirmed = late.join(", "),
-            "transferring leadership without waiting for a slow connection; plain puts on it may be lost"
-        );
-    }
 }
