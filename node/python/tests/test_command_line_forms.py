@@ -115,6 +115,20 @@ def test_filters_and_totals_read_the_newest_sample_of_each_key(grid, name, index
     assert low == {f"{name}/a": 10, f"{name}/c": 12}
     assert [it.json()["n"] for it in series.list(where="/n < 20", reverse=True, page_size=1)] == [12, 10]
     assert (series.count(where="/n = 80"), series.count(where="/n = 90"), series.sum("/n")) == (1, 0, 102)
+    one = series.stored_key(f"{name}/b")
+    assert (series.sum("/n", one), series.count(one), series.count(one, where="/n = 5")) == (80, 1, 0)
+    assert dict(series.captured(where="/n = 80"))[f"{name}/b"].expires == series.get(f"{name}/b").expires
+
+
+def test_patterns_that_miss_captured_keys_are_reported(grid, name, caplog):
+    series = grid.create_collection(name, capture=f"{name}/*/level", series="1d")
+    series.put(f"{name}/a/level", 1)
+    with series.watch(f"{name}/a/level"), series.cache():
+        assert len(list(series.captured(f"{name}/**"))) == series.count("*/*") == 1 and not caplog.records
+    with series.watch(f"{name}/**"):
+        assert series.count(f"{name}/**") == 0 and caplog.text.count("selects stored keys, not own names") == 2
+    with series.watch("a*"), series.cache("a*"):
+        assert caplog.text.count("'a*/*' selects them") == 2
 
 
 def test_all_samples_of_a_series_are_selected_even_if_the_pattern_matches_its_capture(grid, name):

@@ -41,6 +41,9 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
             "warning: this lists every retained sample; `odgm list {collection} --values` shows the newest of each key"
         ));
     }
+    if names.is_series() && list.index.is_some() {
+        output::say("warning: an index does not find the samples of a series; use --where");
+    }
     let mut what = Selected { consistency: consistency(list.cons), ..selected(collection, chunks) };
     if let Some(key) = list.pattern.key() {
         what.partition = Some(client.partition(collection, &key.key.object).await?);
@@ -82,7 +85,7 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         if names.is_series() && names.wanted_topic().is_some() {
             page.objects.retain(|listed| listed.key.entry.is_some());
         }
-        if names.is_series() && list.values && format == Format::Text {
+        if names.is_series() && list.values {
             page.objects.truncate(left);
             add_newest_samples(client, collection, consistency(list.cons), &mut page.objects).await?;
         }

@@ -122,6 +122,9 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
     Box::pin(messages::check_put(client, &put.key, &value)).await?;
     let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
     check_encoding(&put.encoding).map_err(ClientError::Refused)?;
+    if put.ttl.is_some() && put.key.names.retention(&put.key.key).is_some() {
+        output::say("warning: --ttl is ignored, because a sample expires with the retention of its series");
+    }
     let change =
         client::Put { encoding: put.encoding, ttl: put.ttl.map(protocol_ttl), ..client::Put::value(value) };
     let KeyArgument { collection, key, .. } = &put.key;

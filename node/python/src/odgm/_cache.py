@@ -104,6 +104,7 @@ _View = TypeVar("_View", bound=CacheView)
 
 async def open_cache(view: type[_View], client: Client, collection: str, pattern: str) -> _View:
     started = time.monotonic()
+    await client.warn_of_series_keys(collection, pattern)
     pattern = _encode.pattern(await client.resolve_pattern(collection, pattern))
     await client.fetch_partitions(collection)
     follower = Follower(

@@ -46,6 +46,10 @@ class Capture:
             return self._object(path) + "/" + _escape("/".join(path[self._chunks :]))
         return self._object(path) + ("%" if len(path) in (0, self._chunks) else "")
 
+    def begins_like(self, keys: str) -> bool:
+        """Returns whether a key expression names the first chunk of the captured keys, and matches some of them."""
+        return self._prefix[:1] == keys.split("/")[:1] and intersect(self.keys, keys)
+
     def own_name(self, key: str) -> str | None:
         object_id, _, entry = key.partition("/")
         parts = *self._prefix, unquote(object_id.removeprefix(self._id_prefix).removesuffix("%")), unquote(entry)

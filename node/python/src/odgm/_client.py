@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import logging
 import math
 import os
 import time
@@ -27,6 +28,7 @@ _LOOKUP_TIMEOUT = 1.0
 _ROUTES_MAX_AGE, _WRONG_ROUTES_MAX_AGE = 10.0, 0.5
 MAX_TIMEOUT = 3600.0
 """The longest timeout that nodes accept."""
+_log = logging.getLogger("odgm")
 
 
 class Client:
@@ -129,7 +131,21 @@ class Client:
     async def resolve_pattern(self, collection: str, pattern: str) -> str:
         """Like `resolve`, for a watch or a history. The changes of a series are those of its samples."""
         stored = await self.resolve(collection, pattern)
+        await self.warn_of_own_names(collection, pattern)
         return f"{stored}/*" if stored != pattern and self._captures[collection][0].is_series else stored
+
+    async def warn_of_own_names(self, collection: str, pattern: str) -> None:
+        """Warns if a pattern with wildcards, which selects stored keys, is spelled like the own names of captured keys."""
+        if isinstance(pattern, str) and "*" in pattern and "*" not in pattern.partition("/")[0]:
+            keys = _encode.with_zenoh_wildcards(pattern)
+            if any(capture.begins_like(keys) for capture in await self.captures(collection, math.inf)):
+                _log.warning("%s: %r selects stored keys, not own names; see `captured` and `stored_key`", collection, pattern)
+
+    async def warn_of_series_keys(self, collection: str, pattern: str) -> None:
+        """Warns if a watch or a cache selects only the objects of a series, which do not change with their samples."""
+        selects_objects = isinstance(pattern, str) and "/" not in pattern and pattern != "**"
+        if selects_objects and any(capture.is_series for capture in await self.captures(collection, math.inf)):
+            _log.warning("%s: the changes of a series are its samples; %r selects them", collection, f"{pattern}/*")
 
     async def fetch_partitions(self, collection: str) -> int:
         return self._remember(

@@ -89,6 +89,7 @@ class Listing:
         self, client: Client, collection: str, pattern: str, selection: Selection, *, is_stored: bool = False
     ) -> None:
         self._client, self._collection = client, collection
+        self._is_stored = is_stored
         self._may_be_name = not is_stored and may_be_name(pattern)
         self._pattern = pattern if self._may_be_name else _encode.pattern(pattern)
         self._parameters = _parameters(selection)
@@ -102,6 +103,8 @@ class Listing:
         # A cached number would omit partitions if the collection was repartitioned.
         if not self._count:
             await self._follow_repartition()
+            if not self._is_stored:
+                await self._client.warn_of_own_names(self._collection, self._pattern)
             self._parameters["partition_by"] = self._client.separators[self._collection]
             while "at" in self._parameters and len(self._partitions) > 1:
                 try:

@@ -103,6 +103,7 @@ async def open_watch(
 ) -> Watch:
     partitions, places = (None, None) if after is None else _parse(after)
     lists = initial and after is None
+    await client.warn_of_series_keys(collection, pattern)
     follower = Follower(
         client,
         collection,

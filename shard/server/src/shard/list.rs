@@ -113,9 +113,19 @@ impl<R: Runtime> RequestHandler<R> {
         let names = is_of_names.then(|| list.selection.clone().without_payloads());
         let selection = names.as_ref().unwrap_or(&list.selection);
         // A list that includes the samples must not count the newest one twice.
-        let series =
-            self.series.rule().filter(|_| list.evaluates() && list.find.is_none() && selection.is_only(None));
+        let of_objects = list.find.is_none() && selection.is_only(None) && !selection.is_of_samples();
+        let series = self.series.rule().filter(|_| of_objects && (list.evaluates() || list.count_only));
+        // Only a list with wildcards includes an object without a value.
+        let one_series = selection.object().and_then(|id| id.parse::<ObjectKey>().ok());
+        let one_series = one_series.filter(|key| series.as_ref().is_some_and(|rule| rule.is_series(key)));
+        let of_one_series = match one_series.filter(|key| list.after.is_none() && selection.contains(key)) {
+            Some(key) => {
+                newest_of::<R>(view, &key, true).map_err(refusal::of)?.map(|it| (None, key, it.record))
+            }
+            None => None,
+        };
         let rows: Rows<'_> = match &list.find {
+            None if of_one_series.is_some() => Box::new(of_one_series.into_iter().map(Ok)),
             None if list.selection.is_of_samples() => {
                 let reader = SampleReader { view, selection, after: list.after.as_ref(), check: &check };
                 let times = match list.selection.last().filter(|_| list.after.is_none()) {
@@ -153,10 +163,11 @@ impl<R: Runtime> RequestHandler<R> {
         let pointers = list.pointers_into_stored();
         let rows = rows.map(|row| {
             let (value, key, mut record) = row?;
-            if series.as_ref().is_some_and(|rule| rule.is_series(&key))
+            if let Some(rule) = series.as_ref().filter(|rule| list.evaluates() && rule.is_series(&key))
                 && let Some(newest) = newest_of::<R>(view, &key, false)?
             {
-                record = Record { time: newest.time, ..newest.record };
+                let expires_unix_ms = rule.expires_unix_ms(&newest.key).unwrap_or_default();
+                record = Record { time: newest.time, expires_unix_ms, ..newest.record };
             }
             let reads_fields = !pointers.is_empty() && record.value.encoding != Value::NONE_ENCODING;
             let terms = match reads_fields.then(|| decoder(&key)).flatten() {

@@ -105,5 +105,5 @@ pub(super) fn newest_of<R: Runtime>(
     let selection = entries_of(&key.object);
     let selection = if keys_only { selection.without_payloads() } else { selection };
     let reader = SampleReader::new(view, &selection);
-    Ok(reader.read(reader.newest(1, R::wall_clock())?)?.next().transpose()?)
+    reader.read(reader.newest(1, R::wall_clock())?)?.next().transpose()
 }
