@@ -20,7 +20,7 @@ use super::batcher::Batcher;
 use super::buffer::SharedBuffer;
 use super::endpoints::{self, MovingSession, Pending};
 use super::known_captures::KnownCaptures;
-use super::permissions::{Permissions, Roles};
+use super::permissions::{Action, Permissions, Roles, allows};
 use super::routes::{Route, Routes};
 use super::turns::Turns;
 use super::{ClientError, ClientOptions, CollectionMeta, Result, wire};
@@ -192,6 +192,12 @@ impl GridClient {
     /// does not reply, because it has no access control or runs an earlier version.
     pub async fn roles(&self) -> Option<Roles> {
         self.permissions.fetch(self.options.attempt).await.map(|roles| (*roles).clone())
+    }
+
+    /// Returns `false` if the [roles](GridClient::roles) are known, and do not cover a key.
+    #[doc(hidden)]
+    pub async fn may_query(&self, key: &KeyExpr<'_>) -> bool {
+        self.roles().await.is_none_or(|roles| allows(&roles, Action::Query, key))
     }
 
     /// Returns the session.

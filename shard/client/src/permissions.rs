@@ -138,7 +138,7 @@ impl Permissions {
 }
 
 /// Applies zenoh's rule: a single key expression of a single role must include the entire key.
-fn allows(roles: &Roles, action: Action, key: &keyexpr) -> bool {
+pub(super) fn allows(roles: &Roles, action: Action, key: &keyexpr) -> bool {
     let mut granted = roles.values().flat_map(|role| match action {
         Action::Query => &role.query,
         Action::Subscribe => &role.subscribe,

@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use self::numbered::{Numbered, Reservation};
+use self::numbered::{NewRows, Numbered};
 use self::objects::Grouper;
 use self::record::{MAX_VALUE_BYTES, Problem};
 use self::source::{Contents, Source};
@@ -82,8 +82,8 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     let (source, contents, numbered) = joined(checking)
         .await
         .map_err(|problem| Failure::Refused(format!("{name}: {problem}. Nothing was imported")))?;
-    let reservation = match numbered {
-        Some(numbered) => numbered.check(client, &collection).await?,
+    let new_rows = match numbered {
+        Some(numbered) => Some(Box::pin(numbered.check(client, &collection)).await?),
         None => None,
     };
     let say = |note: &str| {
@@ -109,10 +109,18 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
             history => history != ImportHistory::Never,
         };
         let mut loader = Loader::new(client, &collection, options).await?;
-        expired = load(&mut loader, source, contents.keys, reservation).await.inspect_err(|_| {
-            let stored = counted(loader.stored(), "key");
-            say(&format!("the import is incomplete after at least {stored}; it is safe to run it again"));
-        })?;
+        expired =
+            load(&mut loader, source, contents.keys, new_rows.as_ref()).await.inspect_err(|failure| {
+                if loader.stored() > 0 || !matches!(failure, Failure::Refused(_)) {
+                    let stored = counted(loader.stored(), "key");
+                    say(&format!(
+                        "the import is incomplete after at least {stored}; it is safe to run it again"
+                    ));
+                }
+            })?;
+        if let Some(new_rows) = &new_rows {
+            Box::pin(new_rows.verify()).await;
+        }
         dropped = loader.dropped();
     }
     let mut what = counted(contents.objects, "object");
@@ -167,15 +175,15 @@ async fn load(
     loader: &mut Loader,
     source: Source,
     keys: u64,
-    reservation: Option<Reservation<'_>>,
+    new_rows: Option<&NewRows<'_>>,
 ) -> Result<u64, Failure> {
     let bar = progress::bar("importing", Some(keys), Unit::Items);
     let is_recording = source.series.is_some();
     let (sender, mut chunks) = mpsc::channel::<Vec<Write>>(READ_AHEAD);
     let reading = tokio::task::spawn_blocking(move || send_chunks(source, keys, &sender));
     while let Some(mut chunk) = chunks.recv().await {
-        if let Some(reservation) = &reservation {
-            reservation.take_from(&mut chunk).await?;
+        if let Some(new_rows) = new_rows {
+            new_rows.reserve(&mut chunk).await?;
         }
         if is_recording {
             // The loader would not split the writes of one object to suit a slow link.

@@ -42,7 +42,7 @@ fn a_second_file_replaces_numbered_rows_only_on_request() {
 #[test]
 fn of_concurrent_imports_with_one_prefix_only_one_succeeds() {
     let node = Node::start();
-    let files = ["1", "2", "3", "4"].map(|n| save(&node, n, &format!("n\n{}", format!("{n}\n").repeat(50))));
+    let files = ["1", "2", "3", "4"].map(|n| save(&node, n, format!("n\n{}", format!("{n}\n").repeat(50))));
     for prefix in ["a", "b", "c", "d", "e"] {
         let import = |file| node.run(&["import", "default", file, "--id-from-row", "--id-prefix", prefix]);
         let outputs = std::thread::scope(|scope| {
@@ -53,6 +53,23 @@ fn of_concurrent_imports_with_one_prefix_only_one_succeeds() {
         assert_eq!(winners.len(), 1, "{outputs:?}");
         let (pattern, filter) = (format!("default/{prefix}*"), format!("/n = {}", winners[0]));
         assert_eq!(node.done(&["list", &pattern, "--where", &filter, "--count"]), "50");
+    }
+}
+
+#[test]
+fn concurrent_imports_with_an_equal_first_row_never_mix_silently() {
+    let node = Node::start();
+    let files = ["1", "2"].map(|n| save(&node, n, format!("n\n0\n{}", format!("{n}\n").repeat(500))));
+    for prefix in ["a", "b", "c", "d", "e"] {
+        let import = |file| node.run(&["import", "default", file, "--id-from-row", "--id-prefix", prefix]);
+        let outputs = std::thread::scope(|scope| {
+            files.each_ref().map(|file| scope.spawn(move || import(file))).map(|it| it.join().unwrap())
+        });
+        let is_reported = |output: &std::process::Output| {
+            !output.status.success()
+                || String::from_utf8_lossy(&output.stderr).contains("another client wrote")
+        };
+        assert!(outputs.iter().any(is_reported), "{outputs:?}");
     }
 }
 
