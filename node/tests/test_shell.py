@@ -67,10 +67,12 @@ def test_a_ttl_may_have_several_units(shell, things):
 
 def test_a_variable_that_overrides_a_named_context_is_reported(shell, node, tmp_path):
     file = tmp_path / "contexts.yaml"
-    file.write_text(f"contexts: {{lab: {{connect: ['{node.endpoint}']}}, site: {{connect: [site.invalid]}}}}")
+    contexts = {"lab": {"connect": [node.endpoint]}, "site": {"connect": ["site.invalid"]}, "login": {"user": "a"}}
+    file.write_text(json.dumps({"contexts": contexts}))
     run = f"export ODGM_CONTEXTS={file}; odgm list $C 2>&1 --context"
     assert b"ODGM_CONNECT overrides the endpoints of the context site" in shell(f"{run} site")
     assert shell(f"{run} lab") == shell(f"{run} site --connect {node.endpoint}") == b""
+    assert b"ODGM_USER overrides" in shell(f"export ODGM_USER=b; {run} login || true")
 
 
 def test_a_list_of_a_series_says_what_it_selects(shell, grid):
@@ -81,6 +83,8 @@ def test_a_list_of_a_series_says_what_it_selects(shell, grid):
     assert shell("odgm list 'levels/*/*' --sum /n 2>&1") == b"5\n"
     assert b"lists every retained sample" in shell("odgm list 'silo/*/level' 2>&1")
     assert b"warning" not in shell("odgm list levels --values 2>&1")
+    assert [it["value"] for it in json.loads(shell("odgm list levels --values -o json"))] == ['{"n":3}']
+    assert b"--ttl is ignored" in shell("odgm put silo/a/level 1 --ttl 2s 2>&1")
 
 
 def test_prefixes_select_objects_with_their_entries(shell, things):

@@ -99,17 +99,13 @@ impl Cli {
             return Ok(cli);
         }
         let chosen = cli.common.context.as_deref().filter(|name| !name.is_empty());
-        let has_option = line.iter().any(|word| word.as_encoded_bytes().starts_with(b"--connect"));
-        if let Some(name) = chosen.filter(|_| !has_option && std::env::var_os("ODGM_CONNECT").is_some())
-            && contexts::named(name, contexts::file()).is_ok_and(|it| it.connect != cli.common.connect)
-        {
-            crate::output::say(&format!(
-                "warning: ODGM_CONNECT overrides the endpoints of the context {name}"
-            ));
-        }
         match contexts::apply(Cli::command, chosen, contexts::file()) {
             Ok(None) => Ok(cli),
-            Ok(Some(command)) => Cli::from_arg_matches(&command.try_get_matches_from(line)?),
+            Ok(Some(mut command)) => {
+                let matches = command.try_get_matches_from_mut(line)?;
+                chosen.inspect(|name| contexts::warn_of_variables(name, &command, &matches));
+                Cli::from_arg_matches(&matches)
+            }
             Err(wrong) => Err(Cli::definition().error(ErrorKind::ValueValidation, wrong)),
         }
     }

@@ -144,9 +144,13 @@ impl<'a> Rearrangement<'a> {
             return self.only_copy(name, before);
         }
         let replicas = spec.replicas_on(self.nodes.len()).map_err(|refused| {
-            Refused::Invalid(format!(
-                "collection {name}: {refused}; reduce its replica count first, replace the node, or add one with `odgm node undrain`"
-            ))
+            let advice = match resized {
+                Some(_) => "add nodes first",
+                None => {
+                    "reduce its replica count first, replace the node, or add one with `odgm node undrain`"
+                }
+            };
+            Refused::Invalid(format!("collection {name}: {refused}; {advice}"))
         })?;
         let mut shards = Vec::with_capacity(before.shards.len());
         for (partition, shard) in (0..).map(Partition).zip(&before.shards) {

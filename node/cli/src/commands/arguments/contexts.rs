@@ -2,11 +2,12 @@
 //! defaults: an environment variable overrides them, and an argument overrides both.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use clap::Command;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
 use odgm_node_daemon::config::Document;
 use serde::Deserialize;
 
@@ -114,6 +115,30 @@ pub(super) fn apply(
     let defaults = contexts.select(&name, path)?.defaults();
     let with = |command: Command, (id, values)| command.mut_arg(id, |arg| arg.default_values(values));
     Ok(Some(defaults.into_iter().fold(command(), with)))
+}
+
+/// Warns of each variable that replaces a setting of the named context with another value.
+pub(super) fn warn_of_variables(name: &str, command: &Command, matches: &ArgMatches) {
+    // Endpoints have several spellings, so they are compared in their complete form.
+    let without_endpoints = || Contexts::read(&file()?).ok()??.select(name, &file()?).ok();
+    for (id, values) in named(name, file()).ok().or_else(without_endpoints).unwrap_or_default().defaults() {
+        let (setting, differs) = match id {
+            "connect" => (
+                "endpoints",
+                matches.get_many::<String>(id).is_some_and(|used| used.map(OsStr::new).ne(&values)),
+            ),
+            _ => ("setting", matches.get_raw(id).is_some_and(|used| used.ne(&values))),
+        };
+        let variable = command.get_arguments().find(|it| it.get_id() == id).and_then(|it| it.get_env());
+        if let Some(variable) =
+            variable.filter(|_| differs && matches.value_source(id) == Some(ValueSource::EnvVariable))
+        {
+            crate::output::say(&format!(
+                "warning: {} overrides the {setting} of the context {name}",
+                variable.display()
+            ));
+        }
+    }
 }
 
 /// Returns the settings of a second cluster, with complete endpoints. No argument or variable overrides them.
