@@ -10,7 +10,7 @@ use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Source};
 use super::messages::{LogEnd, Message, Reply, Request};
-use super::probes::{probe_cluster, probe_routers};
+use super::round_trips::{probe_cluster, probe_routers};
 use super::supervisor::Supervisor;
 use super::transfer::STOPPING;
 use crate::cluster::ReplicaRecord;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::condition::Source;
-use super::probes::PROBE_TIMEOUT;
+use super::round_trips::PROBE_TIMEOUT;
 use crate::liveness::{decode, encode};
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;

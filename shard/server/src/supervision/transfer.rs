@@ -9,7 +9,7 @@ use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
 use super::messages::Message;
-use super::probes::await_requests;
+use super::round_trips::await_requests;
 use crate::cluster::ReplicaRecord;
 use crate::planted::{Bug, planted};
 use crate::replication::raft::RaftShard;
