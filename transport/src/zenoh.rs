@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::unbounded_channel;
 use zenoh::Wait;
 use zenoh::config::WhatAmI;
-use zenoh::internal::runtime::Runtime;
+use zenoh::internal::runtime::{Runtime, ZRuntime};
 use zenoh::qos::CongestionControl;
 use zenoh::query::{ConsolidationMode, QueryTarget, ReplyKeyExpr, Selector};
 use zenoh::sample::Locality;
@@ -376,11 +376,30 @@ impl ZenohSession {
     pub fn stats(&self) -> ReplyStats {
         self.replies.stats()
     }
+
+    /// Begins to close zenoh's session, on a separate thread: zenoh blocks in place, which some runtimes do not allow.
+    fn begin_close(&self) -> std::thread::JoinHandle<zenoh::Result<()>> {
+        let companions = self.companions.lock().unpoisoned().take();
+        companions.iter().flatten().for_each(|other| drop(other.close()));
+        self.dialer.close();
+        self.tunnels.stop_dialing();
+        let (session, runtime) = (self.session.clone(), self.runtime.clone());
+        std::thread::spawn(move || session.close().wait().and_then(|()| runtime.close().wait()))
+    }
+}
+
+/// Returns whether this is one of zenoh's receiving threads, which run the callbacks.
+fn is_receiving_thread() -> bool {
+    tokio::runtime::Handle::try_current().is_ok_and(|current| current.id() == ZRuntime::RX.id())
 }
 
 impl Drop for ZenohSession {
     fn drop(&mut self) {
         if self.runtime.is_closed() {
+            self.replies.close();
+        } else if is_receiving_thread() {
+            // A callback held the last reference. Closing waits for that callback, so the callback must not wait.
+            drop(self.begin_close());
             self.replies.close();
         } else if let Err(error) = self.close() {
             tracing::warn!(%error, session = self.name, "failed to close a session that was dropped while open");
@@ -605,14 +624,7 @@ impl Session for ZenohSession {
     }
 
     fn close(&self) -> Result<()> {
-        let companions = self.companions.lock().unpoisoned().take();
-        companions.iter().flatten().for_each(|other| drop(other.close()));
-        self.dialer.close();
-        self.tunnels.stop_dialing();
-        // Use a separate thread: zenoh blocks in place, which some runtimes do not allow.
-        let (session, runtime) = (self.session.clone(), self.runtime.clone());
-        let close = move || session.close().wait().and_then(|()| runtime.close().wait());
-        let closed = std::thread::spawn(close).join();
+        let closed = self.begin_close().join();
         self.replies.close();
         self.tunnels.drain();
         self.gateway.iter().for_each(Gateway::close);

@@ -91,6 +91,31 @@ async fn a_node_opens_before_its_peers_and_finds_them_later() {
     tokio::time::timeout(std::time::Duration::from_secs(20), seen.notified()).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_its_own_callback_drops_closes_afterwards() {
+    let node = open(Vec::new()).await;
+    let client = ZenohSession::open(&SessionOptions::client(node.locators()), "test").await.unwrap();
+    let key = odgm_transport::KeyExpr::try_from("last/token").unwrap();
+    let (id, owner) = (client.id(), Arc::new(std::sync::Mutex::new(None)));
+    let (in_callback, (report, mut reports)) = (owner.clone(), tokio::sync::mpsc::unbounded_channel());
+    let drop_session = move |_, _| {
+        let (session, began) = (in_callback.lock().unwrap().take(), std::time::Instant::now());
+        drop::<Option<Arc<ZenohSession>>>(session);
+        _ = report.send(began.elapsed());
+    };
+    let _subscriber = client.watch(&key, Arc::new(drop_session)).unwrap();
+    *owner.lock().unwrap() = Some(client);
+    let _token = node.announce(&key).unwrap();
+    // A callback that waits for itself is released by zenoh's timeout.
+    assert!(reports.recv().await.unwrap() < std::time::Duration::from_secs(10));
+    let closed = async {
+        while node.is_connected_to(&id) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(20), closed).await.unwrap();
+}
+
 /// A worker blocks while it sends a large message, so the socket must not depend on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_communicates_while_all_workers_are_blocked() {
