@@ -11,12 +11,12 @@ use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_transport::held_port::HeldPort;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::wait::pause;
-use crate::{DEADLINE, odgm_with, program, stderr, stdout, within};
+use crate::{DEADLINE, odgm_with, program, stderr, stdout, until, within};
 
 /// Timeout of an HTTP request. A frozen node never responds.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -202,9 +202,15 @@ impl Node {
         }
     }
 
-    /// Sends SIGSTOP: the process keeps its connections but does not run.
+    /// Stops the process: it keeps its connections but does not run.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
+        // The other threads continue until the one that receives the signal is scheduled.
+        let pid = Pid::from_child(self.child.as_ref().expect("the node must be running"));
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        until("all threads have stopped", || {
+            waitid(WaitId::Pid(pid), options | WaitIdOptions::NOHANG).unwrap().is_some()
+        });
     }
 
     /// Sends SIGCONT.

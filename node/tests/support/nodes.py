@@ -125,6 +125,8 @@ class Node:
     def frozen(self) -> Iterator[None]:
         self._process.send_signal(signal.SIGSTOP)
         try:
+            # The other threads continue until the one that receives the signal is scheduled.
+            until(lambda: os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG))
             yield
         finally:
             self._process.send_signal(signal.SIGCONT)

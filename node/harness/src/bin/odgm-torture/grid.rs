@@ -28,8 +28,6 @@ pub(crate) const PARTITIONS: u32 = 4;
 const BOOTSTRAP: Duration = Duration::from_secs(120);
 /// Timeout of a graceful shutdown.
 const STOPPING: Duration = Duration::from_secs(90);
-/// How long a running thread may take to stop after SIGSTOP.
-const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -169,8 +167,7 @@ impl Grid {
     /// Freezes a node until [`Grid::resume`] and returns the start of the suspension.
     pub(crate) fn suspend(&mut self, node: usize) -> Instant {
         self.freeze(node);
-        // The signal takes effect a moment later, and the clock must not go back.
-        Instant::now() + SIGNAL_DELAY
+        Instant::now()
     }
 
     /// Thaws a node whose monotonic clock has not counted the time since it was suspended.
