@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -173,6 +174,8 @@ def test_a_follower_without_space_for_two_copies_is_rebuilt_in_place(tmp_path: P
         with small:
             until(lambda: "rebuilding it in place" in (small.directory / "log").read_text())
             until(small.is_ready)
+            logs = "".join((node.directory / "log").read_text() for node in others)
+            assert re.search("failed to send a snapshot.*insufficient disk space", logs)
             small.run("cluster", "check")
             others[1].kill()
             assert things.get("tile199").value == last

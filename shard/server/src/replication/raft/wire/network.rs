@@ -48,6 +48,8 @@ const ROUND: Duration = Duration::from_millis(25);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a follower is polled for its snapshot progress.
 const INSTALL_POLL: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about the snapshot for one follower. openraft retries several times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Creates the RPC clients of a replica.
 pub(crate) struct Network<R: Runtime> {
@@ -74,6 +76,7 @@ impl<R: Runtime> Network<R> {
             window_bytes: self.window_bytes,
             liveness: self.liveness.clone(),
             streams: self.streams.clone(),
+            warned: None,
         }
     }
 }
@@ -103,6 +106,8 @@ pub(crate) struct Peer<R: Runtime> {
     committed: Committed,
     liveness: Arc<Liveness<R>>,
     streams: Arc<AtomicU64>,
+    /// When a failure to send a snapshot was last logged.
+    warned: Option<R::Instant>,
 }
 
 type Answer = BoxFuture<'static, odgm_transport::Result<Bytes>>;
@@ -282,11 +287,23 @@ impl<R: Runtime> NetSnapshot<Types<R>> for Peer<R> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
-        let sending = std::pin::pin!(self.offer(vote, snapshot, option.hard_ttl()));
-        match select(sending, std::pin::pin!(cancel)).await {
-            Either::Left((sent, _)) => sent,
-            Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
+        let sent = {
+            let sending = std::pin::pin!(self.offer(vote, snapshot, option.hard_ttl()));
+            match select(sending, std::pin::pin!(cancel)).await {
+                Either::Left((sent, _)) => sent,
+                Either::Right((closed, _)) => return Err(StreamingError::Closed(closed)),
+            }
+        };
+        // openraft does not log these errors. An absent node is reported elsewhere.
+        if let Err(error) = &sent
+            && self.router.links().peers().contains_key(&self.to)
+            && self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL)
+        {
+            self.warned = Some(R::Instant::now());
+            let (group, follower) = (self.group, NodeId(self.to.0));
+            tracing::warn!(%group, %follower, %error, "failed to send a snapshot; retrying");
         }
+        sent
     }
 }
 
