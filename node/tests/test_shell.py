@@ -76,7 +76,7 @@ def test_a_variable_that_overrides_a_named_context_is_reported(shell, node, tmp_
 
 
 def test_a_list_of_a_series_says_what_it_selects(shell, grid):
-    levels = grid.create_collection("levels", capture="silo/*/level", series="1d")
+    levels = grid.create_collection("levels", capture="silo/*/level", series="1d", indexes={"n": "/n"})
     for number in 2, 3:
         levels.put("silo/a/level", {"n": number})
     assert shell("odgm list levels --sum /n 2>&1") == b"3\n"
@@ -85,6 +85,7 @@ def test_a_list_of_a_series_says_what_it_selects(shell, grid):
     assert b"warning" not in shell("odgm list levels --values 2>&1")
     assert [it["value"] for it in json.loads(shell("odgm list levels --values -o json"))] == ['{"n":3}']
     assert b"--ttl is ignored" in shell("odgm put silo/a/level 1 --ttl 2s 2>&1")
+    assert b"does not find the samples" in shell("odgm list levels --index n --eq 3 2>&1")
 
 
 def test_prefixes_select_objects_with_their_entries(shell, things):
@@ -106,6 +107,11 @@ def test_prefixes_select_captured_keys_by_their_own_names(shell, grid):
     assert "ambiguous" in shell("odgm rm fleet/s1% --prefix --yes", code=2)
     shell("odgm rm fleet/r --prefix --yes")
     assert [name for name, _ in fleet.captured()] == ["fleet/s1/battery"]
+
+
+def test_an_update_without_a_change_names_the_ways_to_give_one(shell):
+    assert "--file <FILE>|--replicas <REPLICAS>|--ros-topic" in shell("odgm collection update $C", code=2)
+    assert "cannot be used with" in shell("odgm collection update $C --replicas 1 --file -", code=2)
 
 
 def test_version_is_a_command(shell):

@@ -48,7 +48,7 @@ pub(super) async fn watch(
                     return Err(error.into());
                 };
                 if warned.replace(consequence) != Some(consequence) {
-                    output::say(&format!("warning: {consequence}: {error}"));
+                    output::say(&format!("warning: {consequence}: {}", cause(client, &error)));
                 }
                 continue;
             }
@@ -81,6 +81,15 @@ fn consequence(error: &ClientError) -> Option<&'static str> {
         (_, Some(Code::NoCollection)) => Some("waiting for the collection"),
         (ClientError::Unknown { .. }, _) => Some("retrying"),
         _ => None,
+    }
+}
+
+fn cause(client: &GridClient, error: &ClientError) -> String {
+    match error {
+        ClientError::Unknown { last: None, .. } if client.session().connections() == 0 => {
+            "the connection is lost: the node is unreachable, or no longer accepts the login".to_owned()
+        }
+        _ => error.to_string(),
     }
 }
 

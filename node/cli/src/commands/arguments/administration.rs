@@ -56,15 +56,16 @@ pub enum Collection {
         rid: Option<String>,
     },
     /// Change a collection.
+    #[command(group = clap::ArgGroup::new("changes").args(["file", "replicas", "ros_topic"]).required(true))]
     Update {
         /// The name of the collection.
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the changes, in JSON or YAML; - reads stdin.
-        #[arg(long, required_unless_present_any = ["ros_topic", "replicas"])]
+        #[arg(long)]
         file: Option<PathBuf>,
         /// The new number of replicas.
-        #[arg(long, conflicts_with_all = ["file", "ros_topic"])]
+        #[arg(long)]
         replicas: Option<u32>,
         /// The ROS topics to add, or whose types to replace.
         #[command(flatten)]

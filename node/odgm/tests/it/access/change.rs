@@ -1,8 +1,10 @@
 //! Changes to access control while the node is running.
 
+use std::fs::{self, File};
 use std::path::Path;
+use std::process::Command;
 
-use odgm_harness::{Authority, Node, odgm, stderr, stdout, until};
+use odgm_harness::{Authority, Node, odgm, program, stderr, stdout, until};
 use odgm_transport::held_port::HeldPort;
 
 const USERS: &str = "
@@ -14,7 +16,7 @@ collections: [{name: default}]
 ";
 
 fn write(dir: &Path, name: &str, text: &str) {
-    std::fs::write(dir.join(name), text.replace("DIR", &dir.display().to_string())).unwrap();
+    fs::write(dir.join(name), text.replace("DIR", &dir.display().to_string())).unwrap();
 }
 
 /// Runs a command as a user and returns the exit code and the output.
@@ -66,6 +68,31 @@ fn users_roles_and_passwords_change_without_a_restart() {
     until("the new user may write", || run(carol, &["put", "default/a", "changed"]).0 == Some(0));
     assert_eq!(run(bob, &["get", "default/a"]).0, Some(1));
     assert_eq!(run(second, &["get", "default/a", "--raw"]), (Some(0), "changed".to_owned()));
+}
+
+#[test]
+fn a_watch_whose_user_is_removed_reports_the_lost_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    write(dir, "alice", "first password");
+    write(dir, "bob", "password of bob");
+    write(dir, "odgm.yaml", USERS);
+    let node = Node::start_with(Some(&dir.join("odgm.yaml")), &[]);
+    let mut watch = Command::new(program())
+        .args(["--connect", node.endpoint(), "--timeout", "3s", "--user", "bob", "--password-file", "bob"])
+        .args(["watch", "default", "--count", "1"])
+        .current_dir(dir)
+        .stderr(File::create(dir.join("errors")).unwrap())
+        .spawn()
+        .unwrap();
+    let errors = || fs::read_to_string(dir.join("errors")).unwrap();
+    until("the watch has started", || errors().contains("watching"));
+    write(dir, "odgm.yaml", &USERS.replace("bob: {", "carol: {"));
+    node.signal_reload();
+    until("the watch warns", || errors().contains("warning"));
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert!(errors().contains("no longer accepts the login"), "{}", errors());
 }
 
 fn problems(node: &Node) -> String {

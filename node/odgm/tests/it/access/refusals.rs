@@ -93,6 +93,17 @@ fn the_command_line_names_the_cause_on_every_transport() {
     }
 }
 
+#[test]
+fn a_refused_import_of_numbered_rows_leaves_no_row() {
+    let (cluster, _) = start("tcp");
+    std::fs::write(cluster.dir().join("rows.csv"), "n\n5\n6\n").unwrap();
+    let arm =
+        |line| run(&cluster, cluster[0].endpoint(), &format!("--user arm --password-file DIR/arm {line}"));
+    let (exit, said) = arm("import default DIR/rows.csv --id-from-row --id-prefix arm-");
+    assert!(exit == Some(1) && said.contains("FORBIDDEN"), "{exit:?} {said}");
+    assert_eq!(arm("list default/arm-* --count"), (Some(0), "0\n".to_owned()));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_distinguishes_access_errors_from_an_outage() {
     let (cluster, admin) = start("tls");
