@@ -121,9 +121,10 @@ impl LogStatistics {
 }
 
 /// The disk space available to a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogSpace {
     /// The log can grow.
+    #[default]
     Ample,
     /// The disk is full and the log is using its reserve. Callers should reject writes before proposing them
     /// where possible.

@@ -9,7 +9,8 @@ use super::directory::{CHECKPOINTS, SHARDS};
 use super::disk_space::{DiskMeasurement, DiskSpaceState};
 use super::quota::Quota;
 use crate::Result;
-use crate::disk::{Disk, Margin};
+use crate::disk::{Disk, Margin, Space};
+use crate::log::LogSpace;
 use crate::snapshot::checkpoints;
 use crate::unpoisoned::Unpoisoned;
 
@@ -65,7 +66,9 @@ impl DiskSpaceWatch {
         measured.total = self.disk.total_space(&self.dir)?;
         measured.reported = self.disk.free_space(&self.dir)?;
         measured.withheld = quota.withheld(&measured, now, quota_interval);
-        match ballast.release(measured.free(), Margin::Log) {
+        // The log may be waiting for more than the margin, and nothing can be deleted without it.
+        let unusable = if measured.log == LogSpace::Exhausted { u64::MAX } else { 0 };
+        match ballast.release(measured.free().minus(Space::bytes(unusable)), Margin::Log) {
             Ok(true) => {
                 measured.reported = self.disk.free_space(&self.dir)?;
                 measured.withheld = quota.withheld_after_removal(&measured);

@@ -15,6 +15,7 @@ use odgm_storage::composite::{
 };
 use odgm_storage::data::{DataStoreOptions, Durability, Keyspace, WriteBatch};
 use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk, SimDisk};
+use odgm_storage::log::suite::entry;
 use odgm_storage::log::{AppendLogOptions, GroupId, wait_durable};
 use odgm_storage::{Error, Result};
 use rand::{RngCore, SeedableRng};
@@ -25,8 +26,12 @@ use crate::skip::skip;
 const GROUP: GroupId = GroupId(7);
 
 fn open(dir: &Path) -> Result<Arc<CompositeStorage>> {
+    open_with_segments(dir, 4 << 20)
+}
+
+fn open_with_segments(dir: &Path, segment_bytes: u64) -> Result<Arc<CompositeStorage>> {
     let mut options = CompositeOptions::default();
-    options.log.options = AppendLogOptions { segment_bytes: 4 << 20, ..AppendLogOptions::default() };
+    options.log.options = AppendLogOptions { segment_bytes, ..AppendLogOptions::default() };
     options.data.options = DataStoreOptions { write_buffer_bytes: 16 << 20, ..DataStoreOptions::default() };
     let start = Instant::now();
     CompositeStorage::open(Arc::new(RealDisk), dir, options, Arc::new(move || start.elapsed()))
@@ -139,6 +144,50 @@ fn a_write_on_a_full_disk_waits_until_space_is_freed() {
         std::fs::remove_file(&filler).unwrap();
         writing.join().unwrap().unwrap();
     });
+}
+
+/// Appends to a log with `free_kib` on its disk, until it has eight more segments or has used the ballast.
+/// Returns whether the ballast is left.
+fn keeps_ballast_while_appending(disk: &SmallDisk, free_kib: u64) -> bool {
+    let (data, filler) = (disk.path().join("data"), disk.path().join("filler"));
+    let storage = open_with_segments(&data, 16 << 20).unwrap();
+    let shard = storage.shard(GROUP, 1).unwrap();
+    let append = |index: u64| {
+        let (tell, told) = std::sync::mpsc::channel();
+        let durable = Box::new(move |outcome| tell.send(outcome).unwrap());
+        shard.log().append(vec![entry(1, index, &[7; 256 << 10])], durable).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            let measured = storage.measure_disk(0).unwrap();
+            if let Ok(outcome) = told.recv_timeout(Duration::from_millis(10)) {
+                return outcome.unwrap();
+            }
+            assert!(Instant::now() < deadline, "the log is stalled at {index}: {measured:?}");
+        }
+    };
+    // The segments grow to their full size.
+    (0..512).for_each(append);
+    let has_ballast = || data.join("ballast").exists();
+    assert!(has_ballast());
+    let segments = || std::fs::read_dir(data.join("log")).unwrap().count();
+    fill(&filler);
+    let filler = std::fs::File::options().write(true).open(filler).unwrap();
+    filler.set_len(filler.metadata().unwrap().len() - (free_kib << 10)).unwrap();
+    let most = segments() + 8;
+    (512..).take_while(|_| segments() < most && has_ballast()).for_each(append);
+    has_ballast()
+}
+
+#[test]
+fn a_log_without_space_for_a_segment_continues_in_small_ones_and_then_in_the_ballast() {
+    for (free_kib, keeps_ballast) in [(23 << 10, true), ((8 << 10) + 512, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = match SmallDisk::mount(&dir.path().join("disk"), "600m") {
+            Ok(disk) => disk,
+            Err(reason) => return skip(&reason),
+        };
+        assert_eq!(keeps_ballast_while_appending(&disk, free_kib), keeps_ballast, "{free_kib} KiB");
+    }
 }
 
 #[test]

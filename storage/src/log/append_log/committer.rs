@@ -1,6 +1,5 @@
 //! The committer: writes queued changes frame by frame and notifies the waiters.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::shared::LogShared;
@@ -69,7 +68,6 @@ impl Committer {
                 self.end(writer, &error)
             }
             Ok(Step { wrote, stalled, fired }) => {
-                shared.stalled.store(stalled, Ordering::Relaxed);
                 let (more, over) = (writer.has_backlog(), writer.closed);
                 drop(writer);
                 for durable in fired {

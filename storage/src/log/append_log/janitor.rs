@@ -68,8 +68,7 @@ pub(super) fn run(shared: &Arc<LogShared>) {
 pub(super) fn round(shared: &Arc<LogShared>) -> Result<bool> {
     shared.segments.drop_outsized()?;
     shared.segments.reclaim()?;
-    let is_stalled = shared.stalled.load(Ordering::Relaxed);
-    match if is_stalled { shared.segments.prepare_for_writer() } else { shared.segments.prepare() } {
+    match shared.segments.prepare() {
         Ok(true) => Ok(true),
         Ok(false) => free_one(shared),
         Err(full @ Error::Full { .. }) => {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::frame::{FrameHeader, LogOffset, SegmentHeader};
 use crate::disk::{self, Disk, DiskFile, Margin, OpenMode};
+use crate::log::LogSpace;
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::repair::one_byte;
 use crate::unpoisoned::Unpoisoned;
@@ -27,8 +28,8 @@ const FIRST_BYTES: u64 = 2 << 20;
 const GROWTH_SEGMENTS: u64 = 4;
 /// Segments get smaller when they are this many times as large as needed.
 pub(super) const SHRINK_FACTOR: u64 = 4;
-/// Maximum size of the first segment when opening on a full disk; enough for votes and deletes until space is
-/// freed.
+/// Size of a segment when the disk has no space for a regular one; enough for votes, deletes and purges until space
+/// is freed.
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// A segment in use.
@@ -104,8 +105,8 @@ struct Pool {
     /// Already renamed to spares, but possibly still being read.
     retired: Vec<(Arc<Segment>, PathBuf)>,
     next_sequence: u64,
-    /// The last attempt to prepare a segment failed because the disk was full.
-    full: bool,
+    /// The result of the last attempt to prepare a segment.
+    space: LogSpace,
     /// The size of segment that the writer is waiting for; zero if it is not waiting.
     needed_bytes: u64,
 }
@@ -114,6 +115,10 @@ impl Pool {
     /// Returns whether the writer can continue in the next segment.
     fn has_next(&self) -> bool {
         self.ready.front().is_some_and(|next| next.bytes >= self.needed_bytes)
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.needed_bytes > 0 && !self.has_next()
     }
 }
 
@@ -142,6 +147,10 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found> {
 /// Returns the size of the segments of a log of `bytes` bytes.
 fn size_for(bytes: u64, max_bytes: u64) -> u64 {
     max_bytes.min(1 << (bytes / GROWTH_SEGMENTS).max(FIRST_BYTES).ilog2())
+}
+
+fn is_full(prepared: &Result<bool>) -> bool {
+    matches!(prepared, Err(Error::Full { .. }))
 }
 
 fn random() -> u64 {
@@ -314,30 +323,35 @@ impl Segments {
         }
     }
 
-    /// Returns whether the last attempt to prepare a segment failed because the disk was full.
+    pub(super) fn space(&self) -> LogSpace {
+        self.pool().space
+    }
+
+    /// Returns whether the last attempt to prepare a regular segment failed because the disk was full.
     pub(super) fn disk_is_full(&self) -> bool {
-        self.pool().full
+        self.space() != LogSpace::Ample
     }
 
     /// Prepares one segment if the reserve is not complete; returns whether it did.
+    ///
+    /// A stalled writer may use the space kept for other writers, and a small segment: while it is stalled, no purge
+    /// or delete is written, so no space could ever be reclaimed.
     pub(super) fn prepare(&self) -> Result<bool> {
-        self.prepare_leaving(self.keep.load(Ordering::Relaxed))
-    }
-
-    /// Like `prepare`, but for a stalled writer. May use the space kept for other writers: while the writer
-    /// is stalled, no purge or delete is written, so no space could ever be reclaimed.
-    pub(super) fn prepare_for_writer(&self) -> Result<bool> {
-        if !self.pool().has_next() { self.prepare_leaving(Margin::Log.space().bytes) } else { self.prepare() }
-    }
-
-    fn prepare_leaving(&self, keep: u64) -> Result<bool> {
         let _alone = self.preparing.lock().unpoisoned();
-        let prepared = self.prepare_next(keep.min(self.keep.load(Ordering::Relaxed)));
-        self.pool().full = matches!(prepared, Err(Error::Full { .. }));
+        let (is_stalled, keep) = (self.pool().is_stalled(), self.keep.load(Ordering::Relaxed));
+        let keep = if is_stalled { keep.min(Margin::Log.space().bytes) } else { keep };
+        let mut prepared = self.prepare_next(self.size(), keep);
+        let mut space = if is_full(&prepared) { LogSpace::Reserve } else { LogSpace::Ample };
+        if is_stalled && is_full(&prepared) {
+            prepared = self.prepare_next(SMALL_BYTES.min(self.max_bytes), keep);
+            space = if is_full(&prepared) { LogSpace::Exhausted } else { space };
+        }
+        self.pool().space = space;
         prepared
     }
 
-    fn prepare_next(&self, keep: u64) -> Result<bool> {
+    /// A new file has `bytes`, or more if the writer needs it.
+    fn prepare_next(&self, bytes: u64, keep: u64) -> Result<bool> {
         let (sequence, spare, least) = {
             let mut pool = self.pool();
             // A frame never spans segments, so a file that holds it takes the place of the next one.
@@ -352,7 +366,7 @@ impl Segments {
         };
         let spare = match spare {
             Some(spare) => spare,
-            None => self.allocate(self.size().max(least), keep)?,
+            None => self.allocate(bytes.max(least), keep)?,
         };
         self.make_ready(sequence, &spare)?;
         Ok(true)
@@ -447,7 +461,8 @@ impl Segments {
             for (segment, path) in free {
                 let wanted = spare + self.reserve.saturating_sub(pool.ready.len());
                 // A file that the log has outgrown is still better than none on a full disk.
-                let suits = segment.bytes == self.size() || (pool.full && segment.bytes < self.size());
+                let suits = segment.bytes == self.size()
+                    || (pool.space != LogSpace::Ample && segment.bytes < self.size());
                 if suits && pool.spares.len() < wanted {
                     pool.spares.push(Spare { path, bytes: segment.bytes, is_reused: true });
                 } else {

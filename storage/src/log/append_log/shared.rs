@@ -28,8 +28,6 @@ pub(super) struct LogShared {
     pub waiting_bytes: AtomicU64,
     /// Bytes written since the log was last asked to shrink.
     pub recent_bytes: AtomicU64,
-    /// The pending changes do not fit in the active segment, and no other segment is ready.
-    pub stalled: AtomicBool,
     /// Segments below this sequence are not needed for recovery.
     pub durable_oldest: AtomicU64,
     /// The janitor is waiting for a change that it queued.
@@ -63,7 +61,6 @@ impl LogShared {
             cached_bytes: AtomicU64::new(0),
             waiting_bytes: AtomicU64::new(0),
             recent_bytes: AtomicU64::new(0),
-            stalled: AtomicBool::new(false),
             collecting: AtomicBool::new(false),
             janitor: Mutex::new(JanitorCall { wanted: true, over: false }),
             janitor_wake: Condvar::new(),
@@ -118,11 +115,7 @@ impl LogShared {
 
     /// Returns the state of the disk space.
     pub(super) fn space(&self) -> LogSpace {
-        match (self.segments.disk_is_full(), self.stalled.load(Ordering::Relaxed)) {
-            (false, _) => LogSpace::Ample,
-            (true, false) => LogSpace::Reserve,
-            (true, true) => LogSpace::Exhausted,
-        }
+        self.segments.space()
     }
 
     /// Rejects an append if the disk is full and more than a segment of data is already pending.
