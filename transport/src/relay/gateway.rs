@@ -162,7 +162,8 @@ impl Gateway {
     }
 
     /// Makes new connections wait for the next session. Connections still in their handshake are closed,
-    /// because their certificates may have been verified against an authority that is no longer trusted.
+    /// because their certificates may have been verified against an authority that is no longer trusted. Open ones
+    /// are closed shortly afterwards, unless the session has closed them.
     pub fn detach(&self) {
         self.shared.backend.send_replace(None);
         self.shared.pending.displace_all();

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use odgm_transport::options::SessionOptions;
+use odgm_transport::options::{Mode, SessionOptions};
+use odgm_transport::relay::Gateway;
 use odgm_transport::suite::Mesh;
 use odgm_transport::timer::TokioTimer;
 use odgm_transport::zenoh::ZenohSession;
@@ -133,4 +134,23 @@ async fn a_client_communicates_while_all_workers_are_blocked() {
         }
     });
     blocking.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_closes_the_connections_that_a_detached_session_keeps() {
+    let mut options = SessionOptions::client(Vec::new());
+    (options.mode, options.listen) = (Mode::Peer, any_port());
+    let gateway = Gateway::protecting(&options, 1 << 20, true).await.unwrap();
+    let node = ZenohSession::open_behind(Some(&gateway), &options, "test").await.unwrap();
+    node.attach(&gateway, Default::default());
+    let client = SessionOptions::client(gateway.locators().to_vec());
+    let _client = ZenohSession::open(&client, "test").await.unwrap();
+    let has_connections = async |count: usize| {
+        while node.connections() != count {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(20), has_connections(1)).await.unwrap();
+    gateway.detach();
+    tokio::time::timeout(std::time::Duration::from_secs(20), has_connections(0)).await.unwrap();
 }

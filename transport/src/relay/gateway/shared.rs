@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, RwLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -18,6 +18,9 @@ use crate::relay::stream::{self, Stream};
 use crate::relay::{certificate, tls};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
+
+/// How long the connections of a detached session may last.
+const CLOSING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -73,6 +76,17 @@ impl Shared {
         tokio::select! {
             () = protection::serve((self.protection.as_deref(), party.as_ref()), &*backend.is_node, remote, local) => {}
             () = certificate::expired(expiry.filter(|_| self.closes_on_expiry)) => {}
+            () = self.outlived(backend) => {}
         }
+    }
+
+    /// Completes when a detached session has had the time to close its connections. zenoh can keep one open that
+    /// was being established meanwhile.
+    async fn outlived(&self, backend: &Backend) {
+        let is_detached = |now: &Option<Arc<Backend>>| {
+            now.as_ref().is_none_or(|now| !Arc::ptr_eq(&now.socket, &backend.socket))
+        };
+        drop(self.backend.subscribe().wait_for(is_detached).await);
+        tokio::time::sleep(CLOSING_TIME).await;
     }
 }
