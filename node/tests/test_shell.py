@@ -84,6 +84,10 @@ def test_a_list_of_a_series_says_what_it_selects(shell, grid):
     assert b"lists every retained sample" in shell("odgm list 'silo/*/level' 2>&1")
     assert b"warning" not in shell("odgm list levels --values 2>&1")
     assert [it["value"] for it in json.loads(shell("odgm list levels --values -o json"))] == ['{"n":3}']
+    for pattern in "levels/a%2Flevel", "levels/a --prefix":
+        assert b"reads every retained sample" in shell(f"odgm list {pattern} --sum /n 2>&1")
+    assert b"silo/a/level is a series" in shell("printf 'id,n\\na%%2Flevel,7\\n' | odgm import levels - --id id 2>&1")
+    assert shell("odgm list levels --values").endswith(b'{"n":3}\n')
     assert b"--ttl is ignored" in shell("odgm put silo/a/level 1 --ttl 2s 2>&1")
     assert b"does not find the samples" in shell("odgm list levels --index n --eq 3 2>&1")
 

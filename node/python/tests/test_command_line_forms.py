@@ -131,6 +131,15 @@ def test_patterns_that_miss_captured_keys_are_reported(grid, name, caplog):
         assert caplog.text.count("'a*/*' selects them") == 2
 
 
+def test_options_that_do_not_apply_to_a_series_are_reported(grid, name, caplog):
+    series = grid.create_collection(name, capture=f"{name}/*/level", series="1d", indexes={"n": "/n"})
+    series.put("note", {"n": 1}, ttl=60)
+    assert not caplog.records
+    series.put(f"{name}/a/level", {"n": 2}, ttl=60)
+    assert "`ttl` is ignored" in caplog.text
+    assert series.count(index="n", eq=2) == 0 and "does not find the samples" in caplog.text
+
+
 def test_all_samples_of_a_series_are_selected_even_if_the_pattern_matches_its_capture(grid, name):
     series = grid.create_collection(name, capture="quarry/**", series="1d")
     series.upload("quarry/a/level", [(time.time() - 30, 1)])

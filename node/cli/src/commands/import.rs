@@ -27,6 +27,7 @@ use std::time::Instant;
 
 use odgm_shard_client::GridClient;
 use odgm_shard_client::copy::{CopyOptions, Loader, Write};
+use odgm_shard_server::cluster::capture::{CaptureSpec, CapturedNames};
 use odgm_shard_server::cluster::collection::EventsSpec;
 use odgm_shard_server::cluster::limits::LimitsSpec;
 use serde::Deserialize;
@@ -65,14 +66,14 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     let described =
         client.admin(&format!("collections/{collection}"), None, &[], None).await.unwrap_or_default();
     let (limit, history) = (value_limit(&described), arguments.history);
-    let series = match &arguments.series {
-        Some(key) => Some(Box::pin(recording::find(client, &collection, key)).await?),
-        None => None,
-    };
+    let captures: Vec<CaptureSpec> = Box::pin(client.captures(&collection)).await?;
+    let names = CapturedNames::new(&captures);
+    let series =
+        arguments.series.as_ref().map(|key| recording::find(&names, &collection, key)).transpose()?;
     let is_recording = series.is_some();
     let checking = tokio::task::spawn_blocking(move || {
         let mut source = Source::open(&arguments)?;
-        source.series = series;
+        (source.series, source.names) = (series, names);
         let contents = source.check(limit)?;
         let numbered = (arguments.id_from_row && !arguments.overwrite)
             .then(|| Numbered::read(&mut source, arguments.id_prefix.unwrap_or_default()))
@@ -92,6 +93,11 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
         }
     };
     contents.notes.iter().for_each(|note| say(&format!("{name}: {note}")));
+    if let Some(key) = &contents.hidden {
+        output::say(&format!(
+            "warning: {key} is a series, whose samples hide an imported value; --series imports samples"
+        ));
+    }
 
     let mut expired = 0;
     let mut dropped = 0;

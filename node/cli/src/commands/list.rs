@@ -7,7 +7,7 @@ use odgm_shard_client::{self as client, ClientError, Find, GridClient, Listed, L
 use odgm_shard_protocol::model::file::{chunk_hash, chunk_pattern};
 use odgm_shard_protocol::object::CollectionName;
 
-use super::arguments::{Consistency, List};
+use super::arguments::{Consistency, List, PatternArgument};
 use super::messages;
 use crate::output::{self, Failure, Format};
 
@@ -36,9 +36,14 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         output::say(&format!("warning: {hint}"));
     }
     let chunks = if is_total { chunks } else { list.pattern.requested(chunks) };
-    if names.is_series() && !is_total && list.pattern.captured.is_some() && names.wanted_topic().is_none() {
+    let implies_samples = match is_total || !list.conditions.is_empty() {
+        true if list.prefix || list.pattern.key().is_some_and(|it| it.key.entry.is_none()) => true,
+        _ => !is_total && list.pattern.captured.is_some(),
+    };
+    if names.is_series() && implies_samples && names.wanted_topic().is_none() {
+        let verb = if is_total { "reads" } else { "lists" };
         output::say(&format!(
-            "warning: this lists every retained sample; `odgm list {collection} --values` shows the newest of each key"
+            "warning: this {verb} every retained sample; `odgm list {collection} --values` shows the newest of each key"
         ));
     }
     if names.is_series() && list.index.is_some() {
@@ -87,7 +92,7 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         }
         if names.is_series() && list.values {
             page.objects.truncate(left);
-            add_newest_samples(client, collection, consistency(list.cons), &mut page.objects).await?;
+            add_newest_samples(client, &list.pattern, consistency(list.cons), &mut page.objects).await?;
         }
         for listed in page.objects.iter_mut().take(left) {
             let decoded = match list.values && !list.raw {
@@ -152,11 +157,13 @@ async fn without_chunks(
 /// Gives each key of a series the value of its newest sample.
 async fn add_newest_samples<'a>(
     client: &GridClient,
-    collection: &CollectionName,
+    PatternArgument { collection, names, .. }: &PatternArgument,
     consistency: client::Consistency,
     keys: &'a mut [Listed],
 ) -> Result<(), ClientError> {
-    let series = keys.iter_mut().filter(|listed| listed.key.entry.is_none() && listed.found.value.is_empty());
+    // An import can give a series a value of its own, which its samples hide.
+    let is_series = |listed: &Listed| listed.found.value.is_empty() || names.retention(&listed.key).is_some();
+    let series = keys.iter_mut().filter(|listed| listed.key.entry.is_none() && is_series(listed));
     let add = |listed: &'a mut Listed| async move {
         let newest = Box::pin(client.find(collection, &listed.key, consistency)).await?;
         if let Some(newest) = newest {

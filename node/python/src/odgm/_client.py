@@ -143,9 +143,13 @@ class Client:
 
     async def warn_of_series_keys(self, collection: str, pattern: str) -> None:
         """Warns if a watch or a cache selects only the objects of a series, which do not change with their samples."""
-        selects_objects = isinstance(pattern, str) and "/" not in pattern and pattern != "**"
-        if selects_objects and any(capture.is_series for capture in await self.captures(collection, math.inf)):
-            _log.warning("%s: the changes of a series are its samples; %r selects them", collection, f"{pattern}/*")
+        if isinstance(pattern, str) and "/" not in pattern and pattern != "**":
+            await self.warn_of_series(collection, f"the changes of a series are its samples; '{pattern}/*' selects them")
+
+    async def warn_of_series(self, collection: str, message: str) -> None:
+        """Logs a warning if the collection has series."""
+        if any(capture.is_series for capture in await self.captures(collection, math.inf)):
+            _log.warning("%s: %s", collection, message)
 
     async def fetch_partitions(self, collection: str) -> int:
         return self._remember(

@@ -3,6 +3,7 @@
 import builtins
 import contextlib
 import itertools
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from typing import TypedDict
@@ -272,6 +273,8 @@ class Collection:
             replaces = is_put and options.keys() <= {"rid"}
             key, hidden = await _names.locate(client, self.name, key, is_put=is_put, replaces=replaces)
         name = _encode.split_key(key)[0]
+        if parameters.get("ttl") and parameters["op"] == "put" and await _names.is_series(client, self.name, key, math.inf):
+            await client.warn_of_series(self.name, "`ttl` is ignored, because a sample expires with the retention of its series")
         if options.get("if_absent") and "incarnation" in options and await _names.is_series(client, self.name, key):
             # The node takes this pair of conditions for the copy of a stored key.
             options = {**options, "if_absent": False, "if_revision": 0}

@@ -105,6 +105,8 @@ class Listing:
             await self._follow_repartition()
             if not self._is_stored:
                 await self._client.warn_of_own_names(self._collection, self._pattern)
+            if "index" in self._parameters:
+                await self._client.warn_of_series(self._collection, "an index does not find the samples of a series; use `where`")
             self._parameters["partition_by"] = self._client.separators[self._collection]
             while "at" in self._parameters and len(self._partitions) > 1:
                 try:

@@ -51,8 +51,8 @@ async def check_put(client: Client, collection: str) -> None:
             raise Unsupported("the key is a series, and a put adds a sample only once the upgrade to 0.5 is finalized")
 
 
-async def is_series(client: Client, collection: str, key: str) -> bool:
-    captures = await client.captures(collection)
+async def is_series(client: Client, collection: str, key: str, max_age: float = 5.0) -> bool:
+    captures = await client.captures(collection, max_age)
     return "/" not in key and any(capture.is_series and capture.own_name(key) for capture in captures)
 
 

@@ -2,22 +2,20 @@
 
 use std::time::{Duration, SystemTime};
 
-use odgm_shard_client::GridClient;
 use odgm_shard_protocol::model::series;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
-use odgm_shard_server::cluster::capture::{CaptureSpec, CapturedNames};
+use odgm_shard_server::cluster::capture::CapturedNames;
 
 use super::record::shown;
 use crate::output::Failure;
 
 /// Returns the object that holds the samples of a captured key.
-pub(super) async fn find(
-    client: &GridClient,
+pub(super) fn find(
+    names: &CapturedNames,
     collection: &CollectionName,
     key: &str,
 ) -> Result<ObjectId, Failure> {
-    let captures: Vec<CaptureSpec> = client.captures(collection).await?;
-    let names = CapturedNames::new(&captures).matching(key).filter(CapturedNames::is_series);
+    let names = names.clone().matching(key).filter(CapturedNames::is_series);
     let object = names.and_then(|names| ObjectId::parse(&names.stored()?).ok());
     object.ok_or_else(|| {
         Failure::Usage(format!("--series: {key} is not one key of a series in collection {collection}"))

@@ -6,6 +6,7 @@ use std::path::Path;
 use indicatif::ProgressBar;
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::{ObjectId, Value};
+use odgm_shard_server::cluster::capture::CapturedNames;
 use odgm_transport::wire;
 
 use super::cell::Decimal;
@@ -28,6 +29,8 @@ pub(crate) struct Source {
     reader: Reader,
     /// The object whose samples the rows are. Their ids are then times.
     pub(super) series: Option<ObjectId>,
+    /// The captures of the collection.
+    pub(super) names: CapturedNames,
 }
 
 enum Reader {
@@ -45,6 +48,8 @@ pub(crate) struct Contents {
     pub(crate) bytes: u64,
     /// The decisions about the input that the user should know of.
     pub(crate) notes: Vec<String>,
+    /// The own name of the first series that gets a value instead of a sample.
+    pub(super) hidden: Option<String>,
 }
 
 impl Source {
@@ -61,15 +66,18 @@ impl Source {
                 Reader::Json(Ids::of(arguments))
             }
         };
-        Ok(Source { text, reader, series: None })
+        Ok(Source { text, reader, series: None, names: CapturedNames::default() })
     }
 
     /// Checks all that can be checked without writing. `limit` is the maximum size of a value.
     pub(crate) fn check(&mut self, limit: u64) -> Result<Contents, Problem> {
         let (bar, mut all) =
             (progress::bar("checking", Some(self.text.bytes()), Unit::Bytes), Keys::default());
-        let mut bytes = 0;
+        let (mut bytes, mut hidden, names) = (0, None, self.names.clone());
         let notes = self.read(&bar, &mut |line, write| {
+            if hidden.is_none() && write.key.entry.is_none() && names.retention(&write.key).is_some() {
+                hidden = write.value.as_ref().and_then(|_| names.name_of(&write.key));
+            }
             bytes += write.size() as u64;
             all.add(&write.key);
             check_value(&write, limit).map_err(|cause| Problem::Line(line, cause))
@@ -89,7 +97,7 @@ impl Source {
                 "{problem}; if these are different objects, name more columns with --id, or use --id-from-row"
             )),
         })?;
-        Ok(Contents { objects, keys, bytes, notes })
+        Ok(Contents { objects, keys, bytes, notes, hidden })
     }
 
     /// Visits all keys, and advances the bar by the bytes read.
