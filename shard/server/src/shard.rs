@@ -19,6 +19,7 @@ mod disk_allowance;
 mod event_packer;
 pub mod events;
 mod files;
+pub mod follower_pace;
 mod handler;
 mod handover;
 mod held_deltas;

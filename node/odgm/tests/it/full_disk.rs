@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, eventually, key, until, within};
 use odgm_shard_client::{ClientError, Consistency, GridClient, Put};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
@@ -226,6 +227,15 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_disk_space() {
+    fill_a_needed_follower_and_delete(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_values_leaves_a_needed_follower_the_space_for_deletes() {
+    fill_a_needed_follower_and_delete(32).await;
+}
+
+async fn fill_a_needed_follower_and_delete(writers: usize) {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
     let settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
@@ -234,21 +244,25 @@ async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_d
     nodes.restart();
     nodes[1].kill();
     let (client, collection) = (nodes[0].client().await, collection("default"));
-    let (mut count, mut accepted) = (0, Instant::now());
-    loop {
-        match client.put(&collection, &object(count), Put::value(value(count)), None).await {
-            Ok(_) => (count, accepted) = (count + 1, Instant::now()),
-            Err(ClientError::Refused(refused))
-                if refused.to_string().contains("other replicas, on odgm-2") =>
-            {
-                break;
+    let write = async |first: usize| {
+        let (mut number, mut accepted) = (first, Instant::now());
+        loop {
+            match client.put(&collection, &object(number), Put::value(value(number)), None).await {
+                Ok(_) => (number, accepted) = (number + writers, Instant::now()),
+                Err(ClientError::Refused(refused))
+                    if refused.to_string().contains("other replicas, on odgm-2") =>
+                {
+                    break;
+                }
+                Err(ClientError::Refused(refused))
+                    if refused.code == Code::ReadOnly && accepted.elapsed() < DEADLINE => {}
+                Err(error) => panic!("at value {number}: {error}"),
             }
-            Err(ClientError::Refused(refused))
-                if refused.code == Code::ReadOnly && accepted.elapsed() < DEADLINE => {}
-            Err(error) => panic!("after {count} values: {error}"),
         }
-    }
-    client.delete(&collection, &object(0), None, None).await.unwrap();
+    };
+    client.put(&collection, &key("first"), Put::value("1"), None).await.unwrap();
+    join_all((0..writers).map(write)).await;
+    client.delete(&collection, &key("first"), None, None).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

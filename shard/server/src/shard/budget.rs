@@ -12,6 +12,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::disk_allowance::{DiskAllowance, Verdict};
+use super::follower_pace::FollowerPace;
 use super::held_deltas::HeldDeltas;
 use super::near::NearQueryables;
 use super::quota::Quota;
@@ -124,6 +125,7 @@ pub struct Budget {
     postponed: Notify,
     measured: Notify,
     uploads: Mutex<UploadSpace>,
+    follower_pace: Mutex<FollowerPace>,
     /// Whether the history is being trimmed to free disk space.
     pub(super) trims_history: AtomicBool,
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
@@ -147,6 +149,7 @@ impl Budget {
             postponed: Notify::new(),
             measured: Notify::new(),
             uploads: Mutex::default(),
+            follower_pace: Mutex::default(),
             trims_history: AtomicBool::new(false),
             refusers: Mutex::default(),
             traffic: Traffic::default(),
@@ -203,6 +206,11 @@ impl Budget {
     /// Returns the disk space for uploads.
     pub fn uploads(&self) -> std::sync::MutexGuard<'_, UploadSpace> {
         self.uploads.lock().unpoisoned()
+    }
+
+    /// Returns the pace of the commands that need followers with little disk space.
+    pub fn follower_pace(&self) -> std::sync::MutexGuard<'_, FollowerPace> {
+        self.follower_pace.lock().unpoisoned()
     }
 
     /// Returns the sizes of the largest value and of the largest upload that were rejected since the last call.

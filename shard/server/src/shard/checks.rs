@@ -1,5 +1,6 @@
 //! The checks that reject a valid request because this replica cannot serve it now.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use odgm_shard_protocol::model::{ClaimEntry, CollectionRole};
@@ -119,11 +120,30 @@ impl<R: Runtime> RequestHandler<R> {
     pub(super) async fn claim_disk_space(&self, command: &Command) -> Result<Option<DiskClaim<'_>>, Refusal> {
         let _turn = self.order.turn_at_disk().await;
         let Some(bytes) = self.disk_bytes(command) else { return Ok(None) };
-        match self.budget.claim_disk_space(bytes).await {
+        let claim = async {
+            self.await_followers(bytes).await?;
+            self.budget.claim_disk_space(bytes).await
+        };
+        match claim.await {
             Ok(claim) => Ok(Some(claim)),
             Err(_) if self.renews_hold(&command.operation) => Ok(None),
             Err(reason) => self.pace_upload(&command.operation, Err(read_only(&reason))).map(|()| None),
         }
+    }
+
+    /// Keeps the [pace](super::follower_pace) of the followers. Fails with the reason if they lack space by now.
+    async fn await_followers(&self, bytes: u64) -> Result<(), Arc<str>> {
+        if !self.budget.follower_pace().has_short_peers() || !self.state.capabilities().linearizable {
+            return Ok(());
+        }
+        let check = || self.adds_refused.lock().unpoisoned().clone().map_or(Ok(()), Err);
+        check()?;
+        let voters: Vec<_> = self.status.borrow().voters.iter().map(|(_, node)| *node).collect();
+        let delay = self.budget.follower_pace().schedule(bytes, &voters, R::uptime());
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            R::sleep(delay).await;
+        }
+        check()
     }
 
     fn disk_bytes(&self, command: &Command) -> Option<u64> {
