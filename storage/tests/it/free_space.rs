@@ -6,14 +6,14 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use odgm_storage::composite::{
     CompositeOptions, CompositeStorage, DataBackend, DiskSpaceState, LogBackend, Shortage, Status,
 };
-use odgm_storage::data::{DataStoreOptions, Durability, Keyspace, WriteBatch};
+use odgm_storage::data::{ApplicationDataStorage, DataStoreOptions, Durability, Keyspace, WriteBatch};
 use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk, SimDisk};
 use odgm_storage::log::suite::entry;
 use odgm_storage::log::{AppendLogOptions, GroupId, wait_durable};
@@ -187,6 +187,61 @@ fn a_log_without_space_for_a_segment_continues_in_small_ones_and_then_in_the_bal
             Err(reason) => return skip(&reason),
         };
         assert_eq!(keeps_ballast_while_appending(&disk, free_kib), keeps_ballast, "{free_kib} KiB");
+    }
+}
+
+/// What happens during the next flush, after its check of the free space.
+static DURING_FLUSH: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
+
+#[test]
+fn a_flush_that_loses_its_space_changes_nothing_and_is_repeated() {
+    // Either the value file fails, or the table after it.
+    for free_mib in [1, 5] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = match SmallDisk::mount(&dir.path().join("disk"), "200m") {
+            Ok(disk) => disk,
+            Err(reason) => return skip(&reason),
+        };
+        let (data, filler) = (disk.path().join("data"), disk.path().join("filler"));
+        // The default buffer is large enough that no flush starts by itself.
+        let start = Instant::now();
+        let clock = Arc::new(move || start.elapsed());
+        let storage =
+            CompositeStorage::open(Arc::new(RealDisk), &data, CompositeOptions::default(), clock).unwrap();
+        storage.exclude_earlier_versions(|keyspace, row| {
+            DURING_FLUSH.lock().unwrap().take().into_iter().for_each(|event| event());
+            Vec::from_iter((keyspace == Keyspace::Data).then_some(0..row.len()))
+        });
+        let shard = storage.shard(GROUP, 1).unwrap();
+        let (store, other) = (shard.data().clone(), filler.clone());
+        storage.journal_in_log(GROUP, 1).unwrap();
+        (0..3).for_each(|number| store.write(object(number), Durability::Later).unwrap());
+        *DURING_FLUSH.lock().unwrap() = Some(Box::new(move || {
+            store.write(deletion(0), Durability::Later).unwrap();
+            fill(&other);
+            let other = std::fs::File::options().write(true).open(other).unwrap();
+            other.set_len(other.metadata().unwrap().len() - (free_mib << 20)).unwrap();
+        }));
+        let flushed = shard.data().flush();
+        assert!(matches!(flushed, Err(Error::Full { .. })), "{free_mib} MiB: {flushed:?}");
+        assert!(
+            RealDisk.free_bytes(&data).unwrap() >= (free_mib << 20) - (64 << 10),
+            "its files are removed"
+        );
+        let check = |store: &dyn ApplicationDataStorage| {
+            let get = |number: u32| store.view().get(Keyspace::Data, &number.to_be_bytes()).unwrap();
+            assert_eq!(
+                [0, 1, 2].map(|number| get(number).map(|row| row.len())),
+                [None, Some(1 << 20), Some(1 << 20)]
+            );
+        };
+        check(&**shard.data());
+
+        std::fs::remove_file(filler).unwrap();
+        shard.data().flush().unwrap();
+        shard.data().close().unwrap();
+        drop((shard, storage));
+        check(&**open(&data).unwrap().shard(GROUP, 1).unwrap().data());
     }
 }
 

@@ -32,9 +32,9 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    fn apply(&mut self, batch: WriteBatch) {
+    fn apply(&mut self, operations: impl IntoIterator<Item = (Keyspace, Bytes, Option<Bytes>)>) {
         let length = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len) as u64;
-        for (keyspace, key, value) in batch.operations {
+        for (keyspace, key, value) in operations {
             let (fixed, new) = (ROW_OVERHEAD_BYTES + key.len() as u64, length(&value));
             let old = self.changes[keyspace.slot()].insert(key, value);
             self.bytes = self.bytes + fixed + new - old.map_or(0, |old| fixed + length(&old));
@@ -136,7 +136,7 @@ impl Published {
         for (_, key, value) in &mut batch.operations {
             (*key, *value) = (detached(std::mem::take(key)), value.take().map(detached));
         }
-        self.change(|state| state.active.apply(batch));
+        self.change(|state| state.active.apply(batch.operations));
     }
 
     /// Seals the active buffer. No buffer may be sealed already.
@@ -145,6 +145,20 @@ impl Published {
             assert!(state.sealed.is_none(), "buffers are flushed one at a time");
             state.sealed.insert(Arc::new(std::mem::take(&mut state.active))).clone()
         })
+    }
+
+    /// Makes the sealed buffer active again, with the batches since on top.
+    pub(super) fn unseal(&self) {
+        self.change(|state| {
+            let Some(sealed) = state.sealed.take() else { return };
+            let written_bytes = sealed.written_bytes + state.active.written_bytes;
+            let later = std::mem::replace(&mut state.active, Arc::unwrap_or_clone(sealed));
+            for keyspace in Keyspace::ALL {
+                let rows = later.changes[keyspace.slot()].iter();
+                state.active.apply(rows.map(|(key, value)| (keyspace, key.clone(), value.clone())));
+            }
+            state.active.written_bytes = written_bytes;
+        });
     }
 
     /// Drops the sealed buffer, whose rows the database now has.

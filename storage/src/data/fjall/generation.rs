@@ -97,7 +97,7 @@ impl Generation {
     /// Writes all rows that are in memory to tables, on this thread.
     ///
     /// # Errors
-    /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
+    /// [`Error::Full`] if there is no disk space for the tables. Nothing has changed in that case.
     pub(super) fn flush(&self) -> Result<()> {
         self.writes.flush_then(|| Ok(()))
     }

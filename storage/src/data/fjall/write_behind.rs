@@ -164,7 +164,7 @@ impl WriteBehind {
     /// Writes all batches so far to tables, and calls `then` before any later batch can reach them.
     ///
     /// # Errors
-    /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
+    /// [`Error::Full`] if there is no disk space for the tables. Nothing has changed in that case.
     pub(super) fn flush_then<T>(&self, then: impl FnOnce() -> Result<T>) -> Result<T> {
         self.flush_collecting(None, then)
     }
@@ -207,7 +207,9 @@ impl WriteBehind {
         }
         if bytes > 0 || collect.is_some() || self.journals().legacy.has_batches() {
             let as_needed = || Collect::For(Goal::new(self.db.space().measure(self.db.path()), false));
-            self.add_tables(collect.unwrap_or_else(as_needed)).map_err(|error| self.poison(error))?;
+            if !self.add_tables(collect.unwrap_or_else(as_needed)).map_err(|error| self.poison(error))? {
+                return Err(Error::Full { path: self.db.path().to_owned() });
+            }
         }
         self.is_requested.store(false, Ordering::Relaxed);
         then()
@@ -231,7 +233,8 @@ impl WriteBehind {
         if legacy.is_in_use() { legacy.close(generation) } else { Ok(()) }
     }
 
-    fn add_tables(&self, collect: Collect) -> Result<()> {
+    /// Returns `false`, and keeps the buffer, if the disk has filled up meanwhile.
+    fn add_tables(&self, collect: Collect) -> Result<bool> {
         let trees = self.db.trees();
         trees.flush_memtables()?;
         let unsynced = self.journals().legacy.unsynced();
@@ -245,7 +248,10 @@ impl WriteBehind {
         let (buffer, sequence) = (self.published.seal(), trees.next_sequence());
         drop(journals);
         let atomicity = if legacy.is_empty() { Atomicity::Undo } else { Atomicity::Journal };
-        let values = self.store(&buffer, sequence, atomicity, collect)?;
+        let Some(values) = self.store(&buffer, sequence, atomicity, collect)? else {
+            self.published.unseal();
+            return Ok(false);
+        };
         self.published.release_sealed(trees, values);
         legacy::remove(&legacy)?;
         log.map_or(Ok(()), |log| log.purge())?;
@@ -254,26 +260,35 @@ impl WriteBehind {
         if let Some(wake) = self.wake_maintenance.get().filter(|_| trees.unmerged_runs() >= MERGE_RUNS) {
             wake();
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Writes a sealed buffer, and returns the value files that the database then lists.
+    /// Writes a sealed buffer, and returns the value files that the database then lists. `None` if it does not fit.
     fn store(
         &self,
         buffer: &Buffer,
         sequence: u64,
         atomicity: Atomicity,
         collect: Collect,
-    ) -> Result<ValueFiles> {
+    ) -> Result<Option<ValueFiles>> {
         let (trees, mut changes) = (self.db.trees(), buffer.changes.clone());
         let (snapshot, values) = (self.db.snapshot(), self.published.get().values.clone());
-        let mut separation = Separation::new(Ledger { trees, snapshot: &snapshot }, values);
-        // Without the undo file, the ledger changes after the rows. That is safe for releasing payloads, but not for adding.
-        separation.separate(&mut changes, self.db.payloads().filter(|_| atomicity == Atomicity::Undo))?;
-        separation.collect(collect, |bytes| self.db.space().claim(self.db.path(), bytes))?;
-        separation.record(&mut changes);
-        tables::add(trees, &changes, sequence, atomicity)?;
-        Ok(separation.commit())
+        let mut separation = Separation::new(Ledger { trees, snapshot: &snapshot }, values.clone());
+        let mut write_files = || {
+            // Without the undo file, the ledger changes after the rows. That is safe for releasing payloads, but not for adding.
+            separation.separate(&mut changes, self.db.payloads().filter(|_| atomicity == Atomicity::Undo))?;
+            separation.collect(collect, |bytes| self.db.space().claim(self.db.path(), bytes))?;
+            separation.record(&mut changes);
+            tables::write_runs(trees, &changes, sequence)
+        };
+        match write_files() {
+            // A legacy journal cannot be unsealed.
+            Err(Error::Full { .. }) if atomicity == Atomicity::Undo => {
+                separation.abandon(&values);
+                Ok(None)
+            }
+            runs => tables::add_runs(trees, runs?, atomicity).map(|()| Some(separation.commit())),
+        }
     }
 
     fn journals(&self) -> MutexGuard<'_, Journals> {

@@ -163,6 +163,12 @@ impl<'a> Separation<'a> {
         self.values
     }
 
+    /// Removes the files that were written since `before`.
+    pub(crate) fn abandon(self, before: &ValueFiles) {
+        (before.next..self.values.next)
+            .for_each(|number| ValueFile::new(&self.ledger.trees.path, number).release());
+    }
+
     fn release(&mut self, keyspace: Keyspace, changes: &Changes) -> Result<()> {
         let ledger = self.ledger;
         for key in changes.keys() {

@@ -45,6 +45,18 @@ pub(crate) fn add(
     sequence: u64,
     atomicity: Atomicity,
 ) -> Result<()> {
+    add_runs(trees, write_runs(trees, changes, sequence)?, atomicity)
+}
+
+/// The new tables of each tree. Their files are removed unless they are added.
+pub(crate) type Runs<'a> = Vec<(&'a Tree, Vec<Table>)>;
+
+/// The first part of [`add`], which does not change the database.
+pub(crate) fn write_runs<'a>(
+    trees: &'a Trees,
+    changes: &[imbl::OrdMap<Bytes, Option<Bytes>>; 4],
+    sequence: u64,
+) -> Result<Runs<'a>> {
     let mut runs = Vec::new();
     for ((keyspace, tree), changes) in Keyspace::ALL.into_iter().zip(&trees.keyspaces).zip(changes) {
         // The deletes at the old end of the history get their own table, so that its tables of rows never overlap.
@@ -54,6 +66,11 @@ pub(crate) fn add(
         run.extend(write(tree, changes.iter().skip(apart), sequence)?);
         runs.extend((!run.is_empty()).then_some((tree, run)));
     }
+    Ok(runs)
+}
+
+/// The second part of [`add`].
+pub(crate) fn add_runs(trees: &Trees, runs: Runs<'_>, atomicity: Atomicity) -> Result<()> {
     if atomicity == Atomicity::Journal || runs.len() < 2 {
         return register(&runs);
     }
