@@ -263,7 +263,7 @@ impl ApplicationDataStorage for FjallData {
     fn flush(&self) -> Result<()> {
         let generation = self.inner.writable()?;
         match generation.flush() {
-            // The flush was not started.
+            // The store is unchanged.
             Err(full @ Error::Full { .. }) => Err(full),
             flushed => self.inner.poison_on_error(flushed),
         }
