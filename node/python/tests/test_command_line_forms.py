@@ -135,8 +135,9 @@ def test_options_that_do_not_apply_to_a_series_are_reported(grid, name, caplog):
     series = grid.create_collection(name, capture=f"{name}/*/level", series="1d", indexes={"n": "/n"})
     series.put("note", {"n": 1}, ttl=60)
     assert not caplog.records
-    series.put(f"{name}/a/level", {"n": 2}, ttl=60)
-    assert "`ttl` is ignored" in caplog.text
+    for _ in range(2):
+        series.put(f"{name}/a/level", {"n": 2}, ttl=60)
+    assert caplog.text.count("`ttl` is ignored") == 1
     assert series.count(index="n", eq=2) == 0 and "does not find the samples" in caplog.text
 
 

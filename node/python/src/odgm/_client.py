@@ -46,6 +46,7 @@ class Client:
         self._fetched: dict[str, float] = {}
         self._captures: dict[str, list[Capture]] = {}
         self.separators: dict[str, str | None] = {}
+        self._warned: set[tuple[str, str]] = set()
         self._rid_window = 60.0
         self.formats = 0
         """The cluster format, once any metadata has been fetched."""
@@ -146,9 +147,13 @@ class Client:
         if isinstance(pattern, str) and "/" not in pattern and pattern != "**":
             await self.warn_of_series(collection, f"the changes of a series are its samples; '{pattern}/*' selects them")
 
-    async def warn_of_series(self, collection: str, message: str) -> None:
-        """Logs a warning if the collection has series."""
+    async def warn_of_series(self, collection: str, message: str, once: bool = False) -> None:
+        """Logs a warning if the collection has series. With `once`, this client does not repeat it."""
+        if (collection, message) in self._warned:
+            return
         if any(capture.is_series for capture in await self.captures(collection, math.inf)):
+            if once:
+                self._warned.add((collection, message))
             _log.warning("%s: %s", collection, message)
 
     async def fetch_partitions(self, collection: str) -> int:

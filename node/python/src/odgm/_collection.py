@@ -274,7 +274,7 @@ class Collection:
             key, hidden = await _names.locate(client, self.name, key, is_put=is_put, replaces=replaces)
         name = _encode.split_key(key)[0]
         if parameters.get("ttl") and parameters["op"] == "put" and await _names.is_series(client, self.name, key, math.inf):
-            await client.warn_of_series(self.name, "`ttl` is ignored, because a sample expires with the retention of its series")
+            await client.warn_of_series(self.name, "`ttl` is ignored, because a sample expires with the retention of its series", once=True)
         if options.get("if_absent") and "incarnation" in options and await _names.is_series(client, self.name, key):
             # The node takes this pair of conditions for the copy of a stored key.
             options = {**options, "if_absent": False, "if_revision": 0}
