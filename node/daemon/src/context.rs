@@ -42,7 +42,7 @@ pub(crate) struct NodeContext {
     pub(crate) survey: Arc<Survey>,
     pub(crate) clients: Arc<ClientEndpoint>,
     pub(crate) access: AccessStatus,
-    pub(crate) client_reach: ClientReach,
+    pub(crate) client_reach: Arc<ClientReach>,
     pub(crate) activity: Arc<Activity>,
     pub(crate) inventory: Arc<InventoryCache>,
 }
@@ -75,7 +75,9 @@ impl NodeContext {
         };
         let volume = stores.volume_guard(&disk.raft_router)?;
         let enrolment = Enrolment::new(stores.disk.clone(), stores.dir.clone(), identity);
+        let client_reach = Arc::new(ClientReach::open(&client, &config.cluster.root)?);
         let replicas = LocalReplicas {
+            client_reach: client_reach.clone(),
             member: member.clone(),
             stores: stores.clone(),
             enrolment: enrolment.clone(),
@@ -112,7 +114,6 @@ impl NodeContext {
             survey: survey.clone(),
             stores,
         });
-        let client_reach = ClientReach::open(&client, &config.cluster.root)?;
         let (access, activity, inventory) = Default::default();
         Ok(NodeContext {
             member,

@@ -313,7 +313,8 @@ impl Node {
             if !failed {
                 Box::pin(self.context.admin.fleet.flush()).await;
                 tracing::info!("transferring leadership to other nodes");
-                leadership::transfer_all_leadership(&self.context.member).await;
+                leadership::transfer_all_leadership(&self.context.member, &self.context.host.supervisor)
+                    .await;
             }
 
             tracing::info!("closing the shards");

@@ -6,6 +6,7 @@
 
 mod answer;
 mod condition;
+mod divergent;
 mod host;
 mod incomplete;
 mod messages;

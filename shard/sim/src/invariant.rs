@@ -76,7 +76,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(observed::NONE_LOST),
         Box::new(observed::MERGES),
         Box::new(progress::Progress),
-        Box::new(lossless::LosslessTransfer),
+        Box::<lossless::LosslessTransfer>::default(),
         Box::new(newest_write::NewestWriteWins),
         Box::new(majority::MajorityServes),
     ]

@@ -48,6 +48,7 @@ pub(crate) struct Process {
     pub(super) factory: Option<Arc<Factory>>,
     pub(super) budget: Arc<Budget>,
     pub(crate) volume: Option<Arc<VolumeGuard>>,
+    pub(super) supervisor: Weak<Supervisor>,
     /// Replicas by group, added as they start.
     shards: Arc<Mutex<BTreeMap<u64, Running>>>,
     /// The data layers, which exist before their shards.
@@ -142,6 +143,7 @@ impl Node {
             liveness: None,
             factory: None,
             volume: None,
+            supervisor: Weak::new(),
             budget: Budget::new(8 << 20),
             shards: Arc::default(),
             data: Arc::default(),
@@ -221,6 +223,7 @@ impl Node {
             Arc::downgrade(&guard),
             Arc::downgrade(&supervisor),
         ));
+        process.supervisor = Arc::downgrade(&supervisor);
         life::spawn(Life::current(), Box::pin(replicas.run(supervisor, guard.clone())));
         process.liveness = Some(liveness);
         process.factory = Some(factory);

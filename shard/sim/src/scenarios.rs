@@ -54,6 +54,8 @@ pub enum Scenario {
     RestartWithAnEarlyClock,
     /// The leader restarts with its clock an hour ahead, receives a sample before it hears its successor, and leads again.
     RestartWithAFastClock,
+    /// Each node in turn hands its `mst` or `eventual` partitions over, stops and returns, under plain puts.
+    RollingRestart,
     /// The serving node is frozen with a plain put unread, and resumes once another one has stored a newer value.
     NodeResumes {
         /// Whether its links to the other nodes stay open meanwhile.
@@ -66,6 +68,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
     lose_messages(cluster, Duration::ZERO).await;
     SimulatedRuntime::sleep(CALM).await;
     match scenario {
+        Scenario::RollingRestart => transfers::rolling_restart(cluster).await,
         Scenario::LossAtEachStepOfATransfer => {
             for step in 0..16 {
                 let loss = async {

@@ -1,4 +1,4 @@
-//! Planned transfers of leadership while plain puts arrive.
+//! Planned changes of the serving replica while plain puts arrive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use super::client::{Client, session_name};
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
+use super::node::Power;
 use super::plan::Workload;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
@@ -60,6 +61,28 @@ pub(super) async fn over_slow_link(cluster: &Arc<Cluster>) {
     around.network.slow_down(&name(nodes[0]), &name(nodes[1]), Duration::ZERO);
     SimulatedRuntime::sleep(CALM / 2).await;
     around.oracle.see(Spot { node: 0, group: 1 }, Seen::Published { values });
+}
+
+/// Restarts each node of a healthy cluster with divergent replicas in order. No put may be lost.
+pub(super) async fn rolling_restart(cluster: &Arc<Cluster>) {
+    let (client, mut values) = (Client::new(cluster.clone(), 1, PUBLISHER), BTreeSet::new());
+    let restart = async {
+        for node in 1..=cluster.around.plan.nodes {
+            let supervisor = cluster.with_machine(node, |node| node.process.as_ref()?.supervisor.upgrade());
+            if let Some((supervisor, running)) = supervisor.zip(cluster.running(Spot { node, group: 1 })) {
+                running.in_process(supervisor.leave()).await;
+            }
+            cluster.crash(node, Power::Kept, CALM / 2);
+            SimulatedRuntime::sleep(CALM).await;
+        }
+    };
+    let mut restart = std::pin::pin!(restart);
+    while SimulatedRuntime::timeout(Duration::from_millis(world::between(5, 50)), &mut restart).await.is_err()
+    {
+        values.insert(client.publish(None));
+    }
+    SimulatedRuntime::sleep(CALM / 2).await;
+    cluster.around.oracle.see(Spot { node: 0, group: 1 }, Seen::Published { values });
 }
 
 /// Transfers a group to another node, and calls `publish` meanwhile. Returns whether the transfer succeeded.

@@ -82,6 +82,8 @@ bugs! {
     ReopenAfterHandover = "reopen-after-handover",
     /// A leader closes before the requests that only it receives have arrived.
     CloseBeforeRoundTrip = "close-before-round-trip",
+    /// A divergent replica stops serving as soon as another one is preferred.
+    ResignAtOnce = "resign-at-once",
     /// A node with a hung disk keeps its partitions.
     IgnoreHungDisk = "ignore-hung-disk",
     /// A damaged replica is not rebuilt.

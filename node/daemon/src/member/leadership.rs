@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
-use odgm_shard_server::supervision;
+use odgm_shard_server::supervision::{self, Supervisor};
 use tokio::task::JoinSet;
 
 use crate::member::Member;
@@ -28,8 +28,8 @@ pub(crate) async fn transfer(
     supervision::transfer(raft, object, candidates.to_vec()).await
 }
 
-/// Transfers the leadership of all groups that this node leads or has agreed to lead, where another replica can take over.
-pub(crate) async fn transfer_all_leadership(member: &Arc<Member>) {
+/// Hands over all partitions that this node serves or has agreed to serve, where another replica can take over.
+pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &Supervisor<CoreRuntime>) {
     let shards = member.shards.all();
     let retired = join_all(shards.iter().map(|(_, running)| running.object.retire()));
     let _ = tokio::time::timeout(LONGEST_TRANSFER, retired).await;
@@ -49,7 +49,7 @@ pub(crate) async fn transfer_all_leadership(member: &Arc<Member>) {
         tasks.spawn(async move { transfer_leadership(&member, &raft, |_| true).await });
     }
     let transferred = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(LONGEST_TRANSFER, transferred).await.is_err() {
+    if tokio::time::timeout(LONGEST_TRANSFER, join(transferred, supervisor.leave())).await.is_err() {
         tracing::info!("timed out waiting for leadership transfers; some groups have no new leader yet");
     }
 }

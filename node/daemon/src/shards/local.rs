@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::replication::mst::MstShard;
 use odgm_shard_server::replication::raft::RaftShard;
@@ -22,6 +22,7 @@ use odgm_storage::{Result, log};
 use odgm_transport::Session;
 use odgm_transport::timer::BoxFuture;
 
+use crate::clients::reach::ClientReach;
 use crate::directory::enrolment::Enrolment;
 use crate::directory::losses::Loss;
 use crate::directory::stores::Stores;
@@ -33,6 +34,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) stores: Arc<Stores>,
     pub(crate) enrolment: Arc<Enrolment>,
     pub(crate) client: Arc<dyn Session>,
+    pub(crate) client_reach: Arc<ClientReach>,
 }
 
 impl VolumeHost<CoreRuntime> for LocalReplicas {
@@ -81,6 +83,12 @@ impl Host<CoreRuntime> for LocalReplicas {
 
     fn client_session(&self) -> Option<Arc<dyn Session>> {
         Some(self.client.clone())
+    }
+
+    fn reaches_all_clients(&self) -> bool {
+        let (statuses, visible) = (self.member.liveness.statuses(), self.client_reach.visible());
+        let mut peers = self.member.links.peers().into_iter();
+        peers.all(|(peer, name)| visible.contains(&name) || statuses.ready(NodeId(peer.0)).is_none())
     }
 
     fn damage(&self) -> BTreeMap<GroupId, Damage> {

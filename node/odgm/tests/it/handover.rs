@@ -1,4 +1,4 @@
-//! Clients do not notice planned leadership transfers.
+//! Clients do not notice planned changes of the serving replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +63,36 @@ async fn no_request_is_lost_refused_or_repeated_during_transfers_and_a_shutdown(
     odgm_harness::until("all puts are applied", || revision() >= published + counted);
     assert_eq!(ask(&session, "odgm/default/0/*", None).await.keys().len() as u64, published + 1);
     assert_eq!(revision(), published + counted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_divergent_partition_stores_each_plain_put_once_through_a_restart_and_a_drain() {
+    for kind in ["mst", "eventual"] {
+        let collections =
+            format!("collections=[{{name: default, partitions: 1, replicas: 2, replication: {kind}}}]");
+        let mut cluster = Cluster::start(&Setup { settings: vec![collections], ..Setup::default() });
+        let servers =
+            |cluster: &Cluster| Vec::from_iter((0..3).filter(|node| cluster[*node].served("default") > 0));
+        let first = cluster.await_serving("default");
+        let other = (0..3).find(|node| cluster[*node].shard("default").is_none()).unwrap();
+        let (session, stop) = (session(cluster[other].endpoint()).await, Arc::new(AtomicBool::new(false)));
+        zenoh_client::until(&session, "odgm/default/0/none", |read| read.codes() == ["NOT_FOUND"]).await;
+        let publishing = tokio::spawn(publish(session.clone(), stop.clone()));
+
+        let second = 3 - first - other;
+        assert_eq!(cluster[first].terminate(), Some(0));
+        cluster[first].restart();
+        odgm_harness::until("the first node serves again", || servers(&cluster) == [first]);
+        cluster[other].done(&["node", "drain", &format!("odgm-{first}")]);
+        odgm_harness::until("the replica has moved", || cluster[first].shard("default").is_none());
+        stop.store(true, Ordering::Relaxed);
+
+        let published = publishing.await.unwrap();
+        let shard = || cluster[second].shard("default").unwrap();
+        odgm_harness::until("all puts are stored", || shard()["digest"]["items"] == published);
+        // A put that ran on two replicas would be two changes.
+        assert_eq!(shard()["revision"], published, "{kind}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,6 +32,12 @@ pub struct NodeStatus {
     pub(crate) stalled: bool,
     /// The `mst` and `eventual` replicas that wait for a repair.
     pub(crate) stopped: Vec<GroupId>,
+    /// The `mst` and `eventual` partitions that it serves until it has handed them over.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) holding: BTreeSet<GroupId>,
+    /// Whether it is about to stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) leaving: bool,
 }
 
 /// The replicas of a node that lag for lack of disk space.

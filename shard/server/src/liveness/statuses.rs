@@ -117,7 +117,7 @@ impl Statuses {
     }
 
     /// Returns the statuses that have not expired.
-    pub fn valid(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
+    pub fn valid(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> + Clone {
         let valid = self.nodes.iter().filter(|(_, known)| self.round - known.received <= VALID_ROUNDS);
         valid.map(|(node, known)| (*node, &known.status))
     }

@@ -18,6 +18,7 @@ mod item;
 mod message;
 mod options;
 mod restored;
+mod role;
 mod router;
 pub(crate) mod salvage;
 mod shard;

@@ -28,7 +28,7 @@ use super::events::EventManager;
 
 use super::intake::Intake;
 use super::metrics::ShardMetrics;
-use crate::replication::{Role, ShardState};
+use crate::replication::{MaintainedBy, Role, ShardState};
 use crate::runtime::Runtime;
 
 type Declared = Vec<Box<dyn Declaration>>;
@@ -118,7 +118,10 @@ impl KeyDeclarations {
             }
             let failed = !self.update::<R>(&mut declared, wanted, is_hidden).await;
             if role == Role::Serving {
-                self.intake.observe(term, true, R::uptime());
+                // Without terms, no other replica can have served between the predecessor and this one.
+                let begins_term =
+                    stands_by && self.state.capabilities().maintained_by == MaintainedBy::EachReplica;
+                self.intake.observe(term + u64::from(begins_term), true, R::uptime());
             }
             let retry_after = if failed || (is_overdue && !may_refuse) {
                 Some(self.election_timeout)

@@ -8,6 +8,8 @@
 //! 3. The leader closes for the rest of its term, so its list is final, and sends the list.
 //! 4. If the successor wins the next term, it owns every request that is not on the list.
 //!
+//! Divergent replicas have no terms. Each of their hand-overs is treated as the end of term 0.
+//!
 //! A replica that has shared the keys and has no such list cannot tell what the other one ran. It owns no
 //! unrepeatable request until the copies on their way to it have drained.
 //!

@@ -107,6 +107,14 @@ impl<R: Runtime> Departure<R> {
         Some(recorded)
     }
 
+    /// Ends the hand-over of a replica without terms, after it has resigned.
+    pub(crate) fn end_term(self) {
+        if let Some(intake) = self.intake.upgrade() {
+            intake.observe(self.term + 1, false, R::uptime());
+            intake.handover_changed.notify_one();
+        }
+    }
+
     /// Waits until the replica has withdrawn its keys, so that it does not refuse what its successor serves.
     pub async fn finish(self) {
         self.shard.until(|| !self.shard.answers()).await;

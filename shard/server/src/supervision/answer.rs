@@ -41,6 +41,9 @@ impl<R: Runtime> Supervisor<R> {
             }
             Message::StandBy { group, term } => {
                 let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
+                if let Some(reason) = self.refusal_to_succeed(group) {
+                    return Some(Reply::Refused(reason.to_owned()));
+                }
                 if !object.stand_by(term).await {
                     return object.is_retired().then(|| Reply::Refused(STOPPING.to_owned()));
                 }
@@ -48,7 +51,8 @@ impl<R: Runtime> Supervisor<R> {
                 probe_cluster(&object, self.links()).await;
             }
             Message::Succeed { group, term, served } => {
-                self.host.object(group)?.succeed(term, &served).then_some(())?
+                self.host.object(group)?.succeed(term, &served).then_some(())?;
+                self.host.mst(group).is_none_or(|mst| mst.take_over()).then_some(())?;
             }
             Message::Log { group } => return Some(Reply::Log(LogEnd::of(&*self.host.raft(group)?))),
             Message::Source { group } => return self.source(group).map(Reply::Source),

@@ -45,6 +45,11 @@ pub trait Host<R: Runtime>: VolumeHost<R> {
         None
     }
 
+    /// Returns whether the clients of all other nodes can reach the keys that this node declares.
+    fn reaches_all_clients(&self) -> bool {
+        true
+    }
+
     /// Returns the damage that the storage has found.
     fn damage(&self) -> BTreeMap<GroupId, Damage>;
 

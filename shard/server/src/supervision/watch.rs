@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
@@ -20,12 +20,12 @@ use crate::replication::Role;
 use crate::runtime::{Runtime, until_next_second};
 
 impl<R: Runtime> Supervisor<R> {
-    /// Probes the disk and reports to the other nodes. Never completes.
+    /// Probes the disk, reports to the other nodes and hands partitions over to them. Never completes.
     pub fn watch_disks(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let rounds =
                 self.mst_router.liveness.run::<R>(|| self.round(), || self.mst_router.has_replicas());
-            join(rounds, self.follow_nodes()).await;
+            join3(rounds, self.follow_nodes(), self.hand_over_divergent()).await;
         })
     }
 
@@ -78,6 +78,7 @@ impl<R: Runtime> Supervisor<R> {
         let liveness = &self.mst_router.liveness;
         let mut changes = liveness.statuses.subscribe();
         let mut peers = self.links().watch();
+        let mut tenures = Vec::new();
         loop {
             tokio::select! {
                 biased;
@@ -86,10 +87,18 @@ impl<R: Runtime> Supervisor<R> {
             }
             let statuses = liveness.statuses();
             self.raft_router.set_stalled(statuses.stalled());
-            if self.mst_router.withdraw(statuses.withdrawn()) {
-                let replicas = self.host.running().into_iter().filter_map(|group| self.host.mst(group));
-                replicas.for_each(|mst| mst.update_role());
+            let current = statuses.valid().map(|(node, status)| (node, status.leaving, &status.holding));
+            let is_same =
+                current.clone().eq(tenures.iter().map(|(node, leaves, held)| (*node, *leaves, held)));
+            if self.mst_router.withdraw(statuses.withdrawn()) || !is_same {
+                tenures = current.map(|(node, leaves, held)| (node, leaves, held.clone())).collect();
+                self.update_roles();
             }
         }
+    }
+
+    pub(super) fn update_roles(&self) {
+        let replicas = self.host.running().into_iter().filter_map(|group| self.host.mst(group));
+        replicas.for_each(|mst| mst.update_role());
     }
 }

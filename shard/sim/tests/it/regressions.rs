@@ -45,6 +45,13 @@ fn a_transfer_loses_no_put_on_a_slow_link() {
 }
 
 #[test]
+fn a_rolling_restart_of_divergent_replicas_loses_no_put() {
+    for kind in [Mst, Eventual] {
+        scripted(Bug::ResignAtOnce, kind, Scenario::RollingRestart, "lossless transfer");
+    }
+}
+
+#[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
     finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 41, "a majority serves");
     finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 1, "a majority serves");

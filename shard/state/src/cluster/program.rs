@@ -41,6 +41,9 @@ pub const APPLIED_FILES: u32 = 8;
 /// The first format in which a robot can ask all partitions at once for changes, and can report under its login.
 pub const QUIET_ROBOTS: u32 = 8;
 
+/// The first [`FORMATS`] in which `mst` and `eventual` replicas hand their partitions over.
+pub const DIVERGENT_HAND_OVER: u32 = 8;
+
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
 

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::options::{ExchangePolicy, MstOptions};
+use super::role::{self, Handicap, RoleFacts, Server};
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use super::traffic::Traffic;
@@ -54,6 +55,9 @@ pub(super) struct MstContext {
     /// Set when the wall clock has stepped and some deadlines still need to be adjusted.
     pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
+    pub(super) server: Mutex<Server>,
+    /// Whether all nodes of the cluster know the hand-over.
+    pub(super) may_hand_over: AtomicBool,
     /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
     /// Set when entries were sent to other replicas, or inherited from one, since the last check.
@@ -129,22 +133,44 @@ impl MstContext {
         Route { group: self.group, target, sender: self.me }
     }
 
-    /// Updates the role. The first reachable replica of the placement serves, with preference for those that
-    /// work and have free disk space. During a network partition, one replica serves on each side.
     pub(super) fn update_role(&self) {
-        let placement = self.placement.lock().unpoisoned().clone();
-        let reachable = placement.iter().filter(|record| self.router.sees(record.node));
-        let serving = reachable.min_by_key(|record| {
-            (self.router.is_withdrawn(record.node, self.group), self.router.is_avoided(record.node))
-        });
-        let role = match serving {
-            Some(record) if record.replica == self.me => Role::Serving,
-            Some(_) => Role::Following,
-            None => Role::Leaderless,
+        self.decide_role(None);
+    }
+
+    /// Updates the [role](super::role). A hand-over sets with `serves` whether this replica counts as serving so far.
+    pub(super) fn decide_role(&self, serves: Option<bool>) {
+        // Locked until the status is set, because the next decision depends on it.
+        let mut server = self.server.lock().unpoisoned();
+        if self.has_failed() {
+            return;
+        }
+        let (router, placement) = (&self.router, self.placement.lock().unpoisoned().clone());
+        let (me, statuses) = (NodeId(router.links().me().0), router.liveness.statuses());
+        let hands_over = self.may_hand_over.load(Ordering::Relaxed) && router.held.receiver_count() > 0;
+        let is_withdrawn = router.is_withdrawn(me, self.group);
+        let handicap = |node| Handicap {
+            is_withdrawn: router.is_withdrawn(node, self.group),
+            is_leaving: hands_over && statuses.valid().any(|(id, status)| id == node && status.leaving),
+            is_avoided: router.is_avoided(node),
         };
-        let is_withdrawn = placement
-            .iter()
-            .any(|record| record.replica == self.me && self.router.is_withdrawn(record.node, self.group));
+        // A replica that has left the placement may have pushed its last entries already.
+        let serves = serves.map(|serves| serves && placement.iter().any(|record| record.replica == self.me));
+        let holds = serves.unwrap_or(hands_over && matches!(*server, Server::Me { .. }));
+        let others = statuses.valid().filter(|(node, it)| *node != me && it.holding.contains(&self.group));
+        let holders = others.map(|(node, _)| node).chain(holds.then_some(me));
+        let reachable = placement.iter().filter(|record| router.sees(record.node));
+        let facts = RoleFacts {
+            reachable: reachable.map(|record| (*record, handicap(record.node))).collect(),
+            holders: holders
+                .filter(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group))
+                .collect(),
+        };
+        *server = role::server(ReplicaRecord { replica: self.me, node: me }, facts);
+        let (role, serving, held) = match *server {
+            Server::Me { successor } => (Role::Serving, Some(me), Some(successor)),
+            Server::Other { node, .. } => (Role::Following, Some(node), None),
+            Server::Nobody => (Role::Leaderless, None, None),
+        };
         let mut superseded = self.superseded.lock().unpoisoned();
         if is_withdrawn && role == Role::Following && !planted(Bug::RunSupersededCommands) {
             superseded.cancel();
@@ -152,11 +178,9 @@ impl MstContext {
             *superseded = CancellationToken::new();
         }
         drop(superseded);
-        let serving = serving.map(|record| record.node);
         let voters: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
         self.status.send_if_modified(|status| {
-            let changed = status.role != Role::Stopped
-                && (status.role, status.serving, &status.voters) != (role, serving, &voters);
+            let changed = (status.role, status.serving, &status.voters) != (role, serving, &voters);
             if changed {
                 // An empty shard also has a valid state.
                 let applied = status.applied.or(Some(Position { term: 0, index: 0 }));
@@ -164,15 +188,27 @@ impl MstContext {
             }
             changed
         });
+        router.hold(self.group, held.filter(|_| hands_over));
+    }
+
+    /// Ends the replica's part in serving the partition.
+    pub(super) fn set_stopped(&self, failure: Option<&Error>) {
+        let mut server = self.server.lock().unpoisoned();
+        *server = Server::Nobody;
+        // A later replica of the group may hold the partition by now.
+        if !self.has_failed() {
+            self.router.hold(self.group, None);
+        }
+        self.status.send_modify(|status| {
+            (status.role, status.serving) = (Role::Stopped, None);
+            status.failure = status.failure.take().or_else(|| failure.map(Error::to_string));
+        });
     }
 
     /// Stops the replica after a failure of the data layer.
     pub(super) fn fail(&self, error: &Error) {
         tracing::error!(group = %self.group, %error, "replica storage failed; stopping the replica");
-        self.status.send_modify(|status| {
-            (status.role, status.serving) = (Role::Stopped, None);
-            status.failure.get_or_insert_with(|| error.to_string());
-        });
+        self.set_stopped(Some(error));
     }
 
     pub(super) fn has_failed(&self) -> bool {

@@ -69,7 +69,10 @@ pub(super) async fn write<R: Runtime>(
             let written = now.and_then(|now| {
                 let Written { outcomes, changes, entries } =
                     table.write(given, now, window_ms, durability)?;
-                let mut messages = message::push(&mut table, entries, now);
+                let mut messages = match writing.is_placed() {
+                    true => message::push(&mut table, entries, now),
+                    false => message::push_as_inheritance(entries),
+                };
                 if marks_topics || changes.iter().any(|it| it.kind == ChangeKind::Delete && is_topic(&it.key))
                 {
                     messages.extend(message::topics(&table));

@@ -104,6 +104,16 @@ pub(super) fn short(root: Fingerprint) -> u64 {
 /// Encodes entries as messages for another replica of the placement. Each is handled like an exchange
 /// request.
 pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
+    batches(entries, |entries| Request::Give { clock: table.tick(now), entries })
+}
+
+/// Like [`push`], for a replica that has left the placement and has not handed over yet. The others accept nothing else
+/// from it.
+pub(super) fn push_as_inheritance(entries: Vec<Entry>) -> Vec<Bytes> {
+    batches(entries, |entries| Request::Inherit { entries })
+}
+
+fn batches(entries: Vec<Entry>, mut request: impl FnMut(Vec<Entry>) -> Request) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let (mut batch, mut bytes) = (Vec::new(), 0);
     let mut entries = entries.into_iter().peekable();
@@ -111,8 +121,7 @@ pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
         bytes += entry.bytes();
         batch.push(entry);
         if bytes >= BATCH_BYTES || entries.peek().is_none() {
-            let clock = table.tick(now);
-            messages.push(encode(&Request::Give { clock, entries: std::mem::take(&mut batch) }));
+            messages.push(encode(&request(std::mem::take(&mut batch))));
             bytes = 0;
         }
     }

@@ -3,7 +3,7 @@
 //! The router runs on the receiving thread of the links, so it only decodes the header and queues the
 //! message.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -13,8 +13,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
+use crate::cluster::ReplicaRecord;
 use crate::liveness::Liveness;
 use crate::replication::Room;
 use crate::{Error, Result};
@@ -58,6 +59,9 @@ pub struct MstRouter {
     /// The replicas that cannot serve: one of a node, or all of them.
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
     pub(crate) liveness: Arc<Liveness>,
+    /// The partitions that this node [holds](super::role), each with the replica to hand it over to. They are held only
+    /// while a supervisor receives this.
+    pub(crate) held: watch::Sender<BTreeMap<GroupId, Option<ReplicaRecord>>>,
 }
 
 /// The group, target and sender of a message.
@@ -108,6 +112,7 @@ impl MstRouter {
             avoided: RwLock::default(),
             withdrawn: RwLock::default(),
             liveness,
+            held: watch::Sender::default(),
         })
     }
 
@@ -145,6 +150,14 @@ impl MstRouter {
 
     pub(crate) fn has_replicas(&self) -> bool {
         !self.slots.read().unpoisoned().is_empty()
+    }
+
+    /// Records that a partition is held, with its successor, or with `None` that it is not.
+    pub(super) fn hold(&self, group: GroupId, held: Option<Option<ReplicaRecord>>) {
+        self.held.send_if_modified(|groups| match held {
+            Some(successor) => groups.insert(group, successor) != held,
+            None => groups.remove(&group).is_some(),
+        });
     }
 
     pub(super) fn is_withdrawn(&self, node: NodeId, group: GroupId) -> bool {

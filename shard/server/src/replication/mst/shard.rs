@@ -26,10 +26,12 @@ use super::exchanger::{self, push_all_to};
 use super::intake::{listen, write};
 use super::message::inheritance;
 use super::options::{ExchangePolicy, MstOptions};
+use super::role::Server;
 use super::router::{Mailbox, MstRouter};
 use super::table::MstTable;
 use super::unsupported;
 use crate::cluster::ReplicaRecord;
+use crate::cluster::program::DIVERGENT_HAND_OVER;
 use crate::replication::log_clock::{LogClock, LogTime};
 use crate::replication::queue::{self, Queue, stopped};
 use crate::replication::{Capabilities, ChangeSink, MaintainedBy, Role, ShardState, ShardStatus};
@@ -110,6 +112,8 @@ impl<R: Runtime> MstShard<R> {
             steps: Mutex::default(),
             moves_deadlines: AtomicBool::new(false),
             status: status_sender,
+            server: Mutex::new(Server::Nobody),
+            may_hand_over: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
@@ -158,6 +162,28 @@ impl<R: Runtime> MstShard<R> {
         self.context.update_role();
     }
 
+    /// Returns the replica that this one should hand the partition over to.
+    pub(crate) fn successor(&self) -> Option<ReplicaRecord> {
+        let Server::Me { successor } = *self.context.server.lock().unpoisoned() else { return None };
+        successor
+    }
+
+    /// Returns whether another replica should hand the partition over to this one.
+    pub(crate) fn awaits_hand_over(&self) -> bool {
+        matches!(*self.context.server.lock().unpoisoned(), Server::Other { is_predecessor: true, .. })
+    }
+
+    /// Begins to serve at the end of a hand-over. Returns `false` if the replica cannot serve any more.
+    pub(crate) fn take_over(&self) -> bool {
+        self.context.decide_role(Some(true));
+        self.status.borrow().role == Role::Serving
+    }
+
+    /// Stops serving, unless this replica is the preferred one.
+    pub(crate) fn resign(&self) {
+        self.context.decide_role(Some(false));
+    }
+
     /// Declares that the data is in memory, so that the replica accepts values while the disk is full.
     pub fn set_volatile(&self) {
         self.context.is_volatile.store(true, Ordering::Relaxed);
@@ -199,8 +225,11 @@ impl<R: Runtime> MstShard<R> {
     /// Sends all entries of this replica, which has left the placement, to a remaining replica.
     ///
     /// # Errors
-    /// Fails if no remaining replica accepted them; some entries may then exist only on this replica.
+    /// Fails if no remaining replica accepted them or has taken over; some entries may then exist only on this replica.
     pub async fn push_all(&self) -> Result<()> {
+        if !self.context.is_placed() && self.status.borrow().role == Role::Serving {
+            return Err(Error::Unavailable("no other replica has taken over yet".to_owned()));
+        }
         let others = self.context.others();
         let mut failed = Error::Unavailable("no replica of the shard is reachable".to_owned());
         for other in others {
@@ -269,6 +298,13 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.status.clone()
     }
 
+    fn allow_formats(&self, formats: u32) {
+        let may_hand_over = formats >= DIVERGENT_HAND_OVER;
+        if self.context.may_hand_over.swap(may_hand_over, Ordering::Relaxed) != may_hand_over {
+            self.context.update_role();
+        }
+    }
+
     fn is_stale(&self, arrived: Duration) -> bool {
         self.context.is_stale(arrived)
     }
@@ -289,7 +325,7 @@ impl<R: Runtime> ShardState for MstShard<R> {
                     tracing::error!(group = %context.group, %error, "replica task failed");
                 }
             }
-            context.status.send_modify(|status| (status.role, status.serving) = (Role::Stopped, None));
+            context.set_stopped(None);
         })
     }
 }

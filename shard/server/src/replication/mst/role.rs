@@ -1,0 +1,101 @@
+//! Decides which divergent replica serves. Pure functions.
+//!
+//! The first reachable replica of the placement is preferred, so one serves on each side of a split. A replica that
+//! works does not stop serving merely because another has become preferred: it *holds* the partition, says so in its
+//! node's status, and the preferred replica waits for the [hand-over](crate::supervision).
+
+use odgm_shard_protocol::object::NodeId;
+
+use crate::cluster::ReplicaRecord;
+
+/// Why a node should not serve a partition. The reasons are in descending order of weight.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Handicap {
+    /// Its replica has failed, or its disk hangs.
+    pub(super) is_withdrawn: bool,
+    /// It is about to stop.
+    pub(super) is_leaving: bool,
+    /// Its disk is nearly full.
+    pub(super) is_avoided: bool,
+}
+
+/// What a replica knows when it decides.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RoleFacts {
+    /// The reachable replicas, in the order of the placement.
+    pub(super) reachable: Vec<(ReplicaRecord, Handicap)>,
+    /// The nodes that are reachable, work and hold the partition, including this one. They may have left the placement.
+    pub(super) holders: Vec<NodeId>,
+}
+
+/// Who serves a partition, as one replica sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Server {
+    /// This replica, until it has handed over to the successor, if there is one.
+    Me { successor: Option<ReplicaRecord> },
+    /// Another node. `is_predecessor` is set if it should hand over to this replica.
+    Other { node: NodeId, is_predecessor: bool },
+    /// No replica is reachable.
+    Nobody,
+}
+
+pub(super) fn server(me: ReplicaRecord, mut facts: RoleFacts) -> Server {
+    facts.reachable.sort_by_key(|(_, handicap)| *handicap);
+    let Some(&(preferred, handicap)) = facts.reachable.first() else { return Server::Nobody };
+    let rank = |node: &NodeId| {
+        (facts.reachable.iter().position(|(record, _)| record.node == *node).unwrap_or(usize::MAX), *node)
+    };
+    // After a split, there are several.
+    let holder = facts.holders.iter().copied().min_by_key(rank);
+    let is_preferred = preferred == me;
+    if holder.map_or(is_preferred, |holder| holder == me.node) {
+        let can_succeed = !(is_preferred || handicap.is_leaving || handicap.is_withdrawn);
+        return Server::Me { successor: can_succeed.then_some(preferred) };
+    }
+    Server::Other { node: holder.unwrap_or(preferred.node), is_predecessor: is_preferred }
+}
+
+#[cfg(test)]
+mod tests {
+    use odgm_shard_protocol::object::ReplicaId;
+
+    use super::*;
+
+    /// Each letter describes a node of the placement: `.` is healthy, `w` withdrawn, `l` leaving, `a` avoided and `-`
+    /// unreachable. Returns the decisions of the nodes 1 to 3.
+    fn decide(nodes: &str, holders: &[u64]) -> [String; 3] {
+        let record = |id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) };
+        let reachable = (1..).zip(nodes.chars()).filter(|(_, state)| *state != '-').map(|(id, state)| {
+            let (is_withdrawn, is_leaving, is_avoided) = (state == 'w', state == 'l', state == 'a');
+            (record(id), Handicap { is_withdrawn, is_leaving, is_avoided })
+        });
+        [1, 2, 3].map(|me| {
+            let holders = holders.iter().copied().map(NodeId).collect();
+            match server(record(me), RoleFacts { reachable: reachable.clone().collect(), holders }) {
+                Server::Me { successor: None } => "serves".to_owned(),
+                Server::Me { successor: Some(next) } => format!("hands to {}", next.node.0),
+                Server::Other { node, is_predecessor: true } => format!("succeeds {}", node.0),
+                Server::Other { node, is_predecessor: false } => format!("follows {}", node.0),
+                Server::Nobody => "nobody".to_owned(),
+            }
+        })
+    }
+
+    #[test]
+    fn a_holder_serves_until_it_has_handed_over_to_the_preferred_replica() {
+        for (nodes, holders, expected) in [
+            ("...", &[][..], ["serves", "follows 1", "follows 1"]),
+            ("wa.", &[], ["follows 3", "follows 3", "serves"]),
+            ("...", &[2], ["succeeds 2", "hands to 1", "follows 2"]),
+            ("la-", &[1], ["hands to 2", "succeeds 1", "follows 1"]),
+            ("...", &[1, 2], ["serves", "follows 1", "follows 1"]),
+            ("...", &[3, 2], ["succeeds 2", "hands to 1", "follows 2"]),
+            ("lll", &[2], ["succeeds 2", "serves", "follows 2"]),
+            ("..", &[3], ["succeeds 3", "follows 3", "hands to 1"]),
+            ("ww", &[3], ["succeeds 3", "follows 3", "serves"]),
+            ("--", &[], ["nobody", "nobody", "nobody"]),
+        ] {
+            assert_eq!(decide(nodes, holders), expected, "{nodes}, held by {holders:?}");
+        }
+    }
+}
