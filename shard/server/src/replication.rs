@@ -29,7 +29,7 @@ use crate::state::{Change, Command, ObjectView, Outcome, Position};
 
 pub use crate::state::ClockStep;
 pub use disk_budget::{Allowance, Room};
-pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
+pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim, stuck_for_space};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
 pub use log_clock::LogTime;
 pub(crate) use log_clock::WallSteps;

@@ -19,7 +19,6 @@ mod disk_allowance;
 mod event_packer;
 pub mod events;
 mod files;
-pub mod follower_pace;
 mod handler;
 mod handover;
 mod held_deltas;
@@ -32,12 +31,14 @@ mod near;
 mod order;
 mod packed_list;
 mod past;
+pub mod peer_space;
 mod point;
 mod quota;
 mod read_ahead;
 mod reads;
 mod recent_objects;
 mod refusal;
+mod repeats;
 mod replay;
 mod request;
 mod retention;
@@ -146,7 +147,6 @@ pub struct ObjectShard<R: Runtime> {
     /// Aborts streamed replies when cancelled.
     abort: CancellationToken,
     tasks: Mutex<Option<Tasks<R>>>,
-    adds_refused: Arc<std::sync::Mutex<Option<Arc<str>>>>,
     answers: Arc<AtomicBool>,
     formats: Arc<AtomicU32>,
 }
@@ -195,7 +195,6 @@ impl<R: Runtime> ObjectShard<R> {
         let encoder = Arc::new(if numbers { encoder } else { encoder.without_object_numbers() });
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
         let (intake, queue) = Intake::new(encoder.clone(), parts.budget.clone(), metrics.clone());
-        let adds_refused = Arc::default();
         let formats = Arc::new(AtomicU32::new(1));
         let share = Arc::new(ShareProposer::new(
             state.clone(),
@@ -212,7 +211,8 @@ impl<R: Runtime> ObjectShard<R> {
             metrics: metrics.clone(),
             limits: parts.limits.clone(),
             settings: parts.settings,
-            adds_refused: Arc::clone(&adds_refused),
+            full_replicas: Default::default(),
+            attempts: Default::default(),
             memory: std::sync::OnceLock::new(),
             write_rate: WriteRate::default(),
             share,
@@ -268,7 +268,6 @@ impl<R: Runtime> ObjectShard<R> {
             stop,
             abort,
             tasks,
-            adds_refused,
             answers,
             formats,
         }))
@@ -293,10 +292,13 @@ impl<R: Runtime> ObjectShard<R> {
     /// Sets or clears the reason for rejecting commands that add data as `READ_ONLY`. Used when the shard's
     /// other replicas are out of disk space.
     pub fn refuse_adds(&self, reason: Option<&str>) {
-        let mut refused = self.adds_refused.lock().unpoisoned();
-        if refused.as_deref() != reason {
-            *refused = reason.map(Into::into);
-        }
+        self.handler.full_replicas.lock().unpoisoned().refuses_adds = reason.map(Into::into);
+    }
+
+    /// Sets or clears the reason for rejecting all commands as `UNAVAILABLE`. Used when the majority needs a replica
+    /// that has no space to catch up.
+    pub fn refuse_commands(&self, reason: Option<&str>) {
+        self.handler.full_replicas.lock().unpoisoned().refuses_all = reason.map(Into::into);
     }
 
     /// Ends the grace period of the replaced versions of files that nobody downloads, because disk space is short.

@@ -121,10 +121,9 @@ fn exchange_spare_bytes(disk: &LocalDisk, bytes: u64) -> BTreeMap<NodeId, u64> {
     let others = statuses.valid().filter(|(node, _)| *node != disk.member.node);
     let peers: BTreeMap<_, _> =
         others.filter_map(|(node, status)| Some((node, status.spare_bytes?))).collect();
-    disk.budget.uploads().set_peers(peers.clone());
     let connected = disk.member.links.peers().into_keys().map(|peer| NodeId(peer.0));
     let reports = connected.map(|node| (node, peers.get(&node).copied()));
-    disk.budget.follower_pace().set_spare(disk.member.node, bytes, reports);
+    disk.budget.peer_space().set_spare(disk.member.node, bytes, reports);
     peers
 }
 

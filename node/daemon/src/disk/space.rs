@@ -8,8 +8,10 @@ use metrics::gauge;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::program::BOUNDED_COMMANDS;
-use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, memory_policy};
+use odgm_shard_server::liveness::Statuses;
+use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, memory_policy, stuck_for_space};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
+use odgm_transport::link::PeerId;
 use odgm_transport::uptime;
 use tokio::sync::watch;
 
@@ -77,8 +79,9 @@ async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
                 .for_each(|it| it.snapshot_bytes = it.snapshot_bytes.saturating_add(in_place));
         });
         // Skip this unless needed, because there may be thousands of shards.
-        if refuses || policy.has_low_peers() {
-            refuses = refuse_adds(disk, &policy);
+        let statuses = disk.member.liveness.statuses();
+        if refuses || policy.has_low_peers() || statuses.valid().any(|(_, status)| status.behind.is_some()) {
+            refuses = refuse_commands(disk, &policy, &statuses);
         }
         published.send_replace(policy);
     }
@@ -147,17 +150,20 @@ fn log_change(disk: &LocalDisk, before: &DiskMeasurement, now: &DiskMeasurement)
 }
 
 /// Rejects commands that add data on locally served shards whose majority depends on a voter that is low on
-/// disk space. Returns whether any shard is affected.
-fn refuse_adds(disk: &LocalDisk, policy: &DiskPolicy) -> bool {
-    let (mut refuses, map) = (false, disk.member.records());
-    for (_, running) in disk.member.shards.all() {
+/// disk space, and all commands if that voter is behind. Returns whether any shard is affected.
+fn refuse_commands(disk: &LocalDisk, policy: &DiskPolicy, statuses: &Statuses) -> bool {
+    let (mut refuses, map, peers) = (false, disk.member.records(), disk.member.links.peers());
+    let is_present = |node: NodeId| node == disk.member.node || peers.contains_key(&PeerId(node.0));
+    for (group, running) in disk.member.shards.all() {
+        let stuck = stuck_for_space(group, &running.voters(), is_present, statuses, |node| map.name_of(node));
+        running.object.refuse_commands(stuck.as_deref());
         let blocking = running.blocking_voters(policy);
         let reason = (!blocking.is_empty()).then(|| {
             let names: Vec<String> = blocking.iter().map(|node| map.name_of(*node)).collect();
             format!("the disks of other replicas, on {}, are nearly full", names.join(" and "))
         });
         running.object.refuse_adds(reason.as_deref());
-        refuses |= reason.is_some();
+        refuses |= reason.is_some() || stuck.is_some();
     }
     refuses
 }

@@ -3,11 +3,11 @@
 //! Computed from local state alone, so it is known without a majority. By default it does not affect readiness: a node
 //! without a majority still serves reads at the nearest replica, and restarting it does not help.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, formats, zones};
-use odgm_shard_server::replication::Role;
+use odgm_shard_server::replication::{Role, stuck_for_space};
 use serde::{Deserialize, Serialize};
 
 use crate::health::snapshot::NodeSnapshot;
@@ -40,7 +40,8 @@ pub struct Availability {
     pub problems: Vec<String>,
     /// Errors in applying this node's users, roles and certificates. Each starts with the node name.
     pub access_problems: Vec<String>,
-    /// The stalled disks of other nodes, the zones whose loss would stop a shard, and the nodes that are too old.
+    /// The stalled disks of other nodes, the zones whose loss would stop a shard, the shards that a full disk
+    /// has stopped, and the nodes that are too old.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<Problem>,
     /// How many more nodes may fail while all replicated partitions keep serving. Earlier versions do not report it.
@@ -127,6 +128,7 @@ impl Availability {
             Some(if view.problems.is_empty() { tolerance::tolerated_failures(node) } else { 0 });
         view.with_few_replicas = tolerance::with_few_replicas(map);
         view.risks = risks(node);
+        view.risks.extend(stuck_shards(node, &present));
         view.risks.extend(formats::outdated(map).into_iter().map(|name| {
             let message = format!("{name} runs an older version that cannot read the cluster's formats");
             Problem::warning(message, "Upgrade it. A finalized upgrade cannot be rolled back.")
@@ -264,6 +266,30 @@ fn risks(node: &NodeSnapshot) -> Vec<Problem> {
         Problem::warning(format!("the loss of zone {zone} would stop {}", listed(&shards)), remedy)
     });
     stalled.chain(zones).collect()
+}
+
+/// Returns the shards that cannot commit even a delete for lack of disk space.
+fn stuck_shards(node: &NodeSnapshot, present: &BTreeSet<NodeId>) -> Vec<Problem> {
+    let mut stuck = BTreeMap::<String, Vec<String>>::new();
+    // Skip this unless needed, because there may be thousands of shards.
+    if node.reports.valid().any(|(_, status)| status.behind.is_some()) {
+        for (name, _, partition, shard) in node.records.shards() {
+            let replicas = shard.replicas.iter().map(|replica| replica.node);
+            let voters = match node.replica(shard.group) {
+                Some(local) => Vec::from_iter(local.voters.iter().map(|(_, voter)| *voter)),
+                None => replicas.collect(),
+            };
+            let (is_present, name_of) = (|id| present.contains(&id), |id| node.records.name_of(id));
+            if let Some(reason) = stuck_for_space(shard.group, &voters, is_present, &node.reports, name_of) {
+                stuck.entry(reason).or_default().push(format!("{name}/{partition}"));
+            }
+        }
+    }
+    let problem = |(reason, shards): (String, Vec<String>)| {
+        let message = format!("shards that cannot commit even a delete: {}; {reason}", listed(&shards));
+        Problem::outage(message, "Start the absent nodes, or enlarge the volume.")
+    };
+    stuck.into_iter().map(problem).collect()
 }
 
 #[cfg(test)]

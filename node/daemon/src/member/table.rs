@@ -63,13 +63,16 @@ impl RunningReplica {
 
     /// Returns the nodes with nearly full disks that the group needs for its majority, if this replica leads it.
     pub(crate) fn blocking_voters(&self, policy: &DiskPolicy) -> Vec<NodeId> {
-        let status = self.replica.state.status().borrow().clone();
-        let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
-        if status.role == Role::Serving && self.replica.raft.is_some() {
-            policy.blocking_voters(&voters)
+        if self.replica.state.status().borrow().role == Role::Serving && self.replica.raft.is_some() {
+            policy.blocking_voters(&self.voters())
         } else {
             Vec::new()
         }
+    }
+
+    /// Returns the nodes of the voting replicas.
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        self.replica.state.status().borrow().voters.iter().map(|(_, node)| *node).collect()
     }
 
     /// Returns whether clients can reach the partition. During a repartition, one layout is hidden.

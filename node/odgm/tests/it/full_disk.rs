@@ -7,12 +7,15 @@ use std::process::Command;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, eventually, key, until, within};
+use odgm_harness::{
+    Cluster, DEADLINE, Node, Setup, collection, eventually, key, stderr, stdout, until, within,
+};
 use odgm_shard_client::{ClientError, Consistency, GridClient, Put};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 
 use crate::cut::are_equal;
+use crate::zenoh_client::{ask, session};
 
 const VALUE_BYTES: usize = 1 << 20;
 /// Small buffers leave space for values on small disks.
@@ -115,6 +118,35 @@ async fn a_node_with_a_full_disk_serves_reads_and_deletes_and_then_accepts_write
     assert!(nodes[0].ended().is_none());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_retry_of_an_applied_command_gets_its_first_reply_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
+    let kinds = ["raft", "mst", "none"];
+    let collections = kinds.map(|kind| format!("{{name: {kind}, partitions: 1, replication: {kind}}}"));
+    let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    settings.push(format!("node.data_dir={}", disk.data().join("data").display()));
+    settings.push(format!("collections=[{}]", collections.join(", ")));
+    let node = Node::start_with(None, &Vec::from_iter(settings.iter().map(String::as_str)));
+    let session = session(node.endpoint()).await;
+    let put = async |kind: &str, rid: &str, value: &[u8]| {
+        ask(&session, &format!("odgm/@cmd/{kind}/0/a?op=put;rid={rid}"), Some(value)).await
+    };
+    let mut first = Vec::new();
+    for kind in kinds {
+        first.push(put(kind, "first", b"1").await.one().timestamp().copied());
+    }
+
+    let free = rustix::fs::statvfs(disk.data()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    until("the disk is nearly full", || node.log().contains("accepting only deletes"));
+    for (kind, first) in kinds.into_iter().zip(first) {
+        put(kind, "second", b"1").await.refused("READ_ONLY");
+        put(kind, "first", b"2").await.refused("READ_ONLY");
+        assert_eq!(put(kind, "first", b"1").await.one().timestamp().copied(), first, "{kind}");
+    }
+}
+
 #[test]
 fn a_collection_that_is_only_in_memory_needs_no_disk_space() {
     let dir = tempfile::tempdir().unwrap();
@@ -170,6 +202,16 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
 
     nodes[0].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
     until("the cluster's records reach the third node", || nodes[2].shard("later").is_some());
+
+    nodes[1].kill();
+    let cause = "the majority needs odgm-2, which has no disk space to catch up; absent nodes: odgm-1";
+    let says = |arguments: &[&str]| {
+        let output = nodes[0].run(arguments);
+        (stdout(&output) + &stderr(&output)).contains(cause)
+    };
+    until("the status names the cause", || says(&["cluster", "status"]));
+    until("a delete names the cause", || says(&["delete", "default/none", "--timeout", "3s"]));
+    nodes[1].restart();
 
     // The history keeps the deleted values, and one short disk does not shorten it.
     let update = dir.path().join("update");

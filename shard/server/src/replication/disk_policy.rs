@@ -27,6 +27,30 @@ impl DiskReport {
     }
 }
 
+/// Returns why a Raft group cannot commit even a delete, if it has a majority only with replicas that lack the space to
+/// catch up. `name` names a node.
+pub fn stuck_for_space(
+    group: GroupId,
+    voters: &[NodeId],
+    is_present: impl Fn(NodeId) -> bool,
+    statuses: &Statuses,
+    name: impl Fn(NodeId) -> String,
+) -> Option<String> {
+    let lags = |status: &NodeStatus| status.behind.as_ref().is_some_and(|it| it.groups.contains(&group));
+    let is_behind =
+        |node| is_present(node) && statuses.valid().any(|(id, status)| id == node && lags(status));
+    let has_majority = |counts: &dyn Fn(NodeId) -> bool| is_majority(voters.iter().copied(), counts);
+    if !has_majority(&is_present) || has_majority(&|node| is_present(node) && !is_behind(node)) {
+        return None;
+    }
+    let names = |holds: &dyn Fn(NodeId) -> bool| {
+        voters.iter().copied().filter(|node| holds(*node)).map(&name).collect::<Vec<_>>().join(", ")
+    };
+    let absent = Some(names(&|node| !is_present(node))).filter(|names| !names.is_empty());
+    let absent = absent.map_or_else(String::new, |names| format!("; absent nodes: {names}"));
+    Some(format!("the majority needs {}, which has no disk space to catch up{absent}", names(&is_behind)))
+}
+
 /// All inputs to the policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DiskFacts {
@@ -230,6 +254,23 @@ mod tests {
             assert_eq!(found, (state, shortage, accepts, reclaim), "{measured:?}");
             assert_eq!(policy.report.is_low, state != Ample);
         }
+    }
+
+    #[test]
+    fn a_group_is_stuck_if_its_majority_needs_a_replica_that_is_behind() {
+        let (mut statuses, mut status) = (Statuses::default(), NodeStatus::default());
+        status.behind = Some(Behind { groups: [GroupId(7)].into(), snapshot_bytes: 0 });
+        statuses.record(NodeId(3), 1, status);
+        let stuck = |group, present: &[u64]| {
+            let (voters, is_present) = ([1, 2, 3].map(NodeId), |node: NodeId| present.contains(&node.0));
+            stuck_for_space(GroupId(group), &voters, is_present, &statuses, |node| format!("n{}", node.0))
+        };
+        let reason = "the majority needs n3, which has no disk space to catch up; absent nodes: n2";
+        assert_eq!(stuck(7, &[1, 3]).as_deref(), Some(reason));
+        assert_eq!(
+            [stuck(8, &[1, 3]), stuck(7, &[1, 2, 3]), stuck(7, &[1, 2]), stuck(7, &[3])],
+            [const { None }; 4]
+        );
     }
 
     #[test]

@@ -263,8 +263,8 @@ impl<R: Runtime> RequestHandler<R> {
         }
         self.check_formats(&request.command)?;
         self.check_upload(&request.command.operation)?;
-        self.check_disk_space(&request.command)?;
-        self.check_quota(&request.command)?;
+        let fits = self.check_disk_space(&request.command).and_then(|()| self.check_quota(&request.command));
+        fits.or_else(|refused| self.unless_repeated(&request.command, refused))?;
         Ok(Some(Parsed::Command(request)))
     }
 

@@ -12,9 +12,9 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::disk_allowance::{DiskAllowance, Verdict};
-use super::follower_pace::FollowerPace;
 use super::held_deltas::HeldDeltas;
 use super::near::NearQueryables;
+use super::peer_space::PeerSpace;
 use super::quota::Quota;
 use super::retention::Retention;
 use super::serving::ServingPartitions;
@@ -125,7 +125,7 @@ pub struct Budget {
     postponed: Notify,
     measured: Notify,
     uploads: Mutex<UploadSpace>,
-    follower_pace: Mutex<FollowerPace>,
+    peer_space: Mutex<PeerSpace>,
     /// Whether the history is being trimmed to free disk space.
     pub(super) trims_history: AtomicBool,
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
@@ -149,7 +149,7 @@ impl Budget {
             postponed: Notify::new(),
             measured: Notify::new(),
             uploads: Mutex::default(),
-            follower_pace: Mutex::default(),
+            peer_space: Mutex::default(),
             trims_history: AtomicBool::new(false),
             refusers: Mutex::default(),
             traffic: Traffic::default(),
@@ -208,9 +208,9 @@ impl Budget {
         self.uploads.lock().unpoisoned()
     }
 
-    /// Returns the pace of the commands that need followers with little disk space.
-    pub fn follower_pace(&self) -> std::sync::MutexGuard<'_, FollowerPace> {
-        self.follower_pace.lock().unpoisoned()
+    /// Returns the disk space of the other nodes.
+    pub fn peer_space(&self) -> std::sync::MutexGuard<'_, PeerSpace> {
+        self.peer_space.lock().unpoisoned()
     }
 
     /// Returns the sizes of the largest value and of the largest upload that were rejected since the last call.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use odgm_shard_protocol::model::{ClaimEntry, CollectionRole};
-use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::object::{NodeId, ObjectKey};
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
@@ -16,6 +17,13 @@ use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::replication::{MaintainedBy, Role, memory_policy, queue};
 use crate::runtime::Runtime;
 use crate::state::{Command, Operation};
+
+/// The reasons for rejecting commands because of the disks of other replicas.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FullReplicas {
+    pub(super) refuses_adds: Option<Arc<str>>,
+    pub(super) refuses_all: Option<Arc<str>>,
+}
 
 impl<R: Runtime> RequestHandler<R> {
     /// Rejects the request unless this replica answers on the plane.
@@ -45,7 +53,9 @@ impl<R: Runtime> RequestHandler<R> {
             Role::Serving => Ok(()),
             Role::Following => Err(refusal::not_leader(status.serving)),
             Role::Leaderless => {
-                Err(Refusal::new(Code::Unavailable, "no replica is currently serving this partition"))
+                let mut message = "no replica is currently serving this partition".to_owned();
+                message.extend(self.full_replicas().refuses_all.map(|reason| format!(": {reason}")));
+                Err(Refusal::new(Code::Unavailable, message))
             }
             Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
         }
@@ -106,44 +116,64 @@ impl<R: Runtime> RequestHandler<R> {
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
     /// space.
     pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
-        let Some(bytes) = self.disk_bytes(command) else { return Ok(()) };
-        let reason = self.adds_refused.lock().unpoisoned().clone();
-        let outcome = match reason.map_or_else(|| self.budget.admit_to_disk(bytes), Err) {
-            Err(reason) if !self.renews_hold(&command.operation) => Err(read_only(&reason)),
-            _ => Ok(()),
-        };
-        self.pace_upload(&command.operation, outcome)
+        let FullReplicas { refuses_adds, refuses_all } = self.full_replicas();
+        if let Some(bytes) = self.disk_bytes(command) {
+            let outcome = match refuses_adds.map_or_else(|| self.budget.admit_to_disk(bytes), Err) {
+                Err(reason) if !self.renews_hold(&command.operation) => Err(read_only(&reason)),
+                _ => Ok(()),
+            };
+            self.pace_upload(&command.operation, outcome)?;
+        }
+        refuses_all.map_or(Ok(()), |reason| Err(Refusal::new(Code::Unavailable, &*reason)))
     }
 
-    /// Waits until the disk can take an admitted command, behind the earlier commands of this shard. The caller must
+    /// Waits until the disks can take an admitted command, behind the earlier commands of this shard. The caller must
     /// propose it before it yields, and keep the claim until it has the outcome.
     pub(super) async fn claim_disk_space(&self, command: &Command) -> Result<Option<DiskClaim<'_>>, Refusal> {
+        let bytes = self.disk_bytes(command);
+        let start = match bytes.map_or(Ok(None), |bytes| self.schedule_for_followers(bytes)) {
+            Err(_) if self.renews_hold(&command.operation) => None,
+            start => start?,
+        };
         let _turn = self.order.turn_at_disk().await;
-        let Some(bytes) = self.disk_bytes(command) else { return Ok(None) };
+        let Some(bytes) = bytes else { return Ok(None) };
         let claim = async {
-            self.await_followers(bytes).await?;
+            if let Some(start) = start {
+                if let Some(delay) = start.checked_sub(R::uptime()).filter(|delay| !delay.is_zero()) {
+                    R::sleep(delay).await;
+                }
+                self.full_replicas().refuses_adds.map_or(Ok(()), Err)?;
+            }
             self.budget.claim_disk_space(bytes).await
         };
-        match claim.await {
-            Ok(claim) => Ok(Some(claim)),
-            Err(_) if self.renews_hold(&command.operation) => Ok(None),
-            Err(reason) => self.pace_upload(&command.operation, Err(read_only(&reason))).map(|()| None),
-        }
+        let refused = match claim.await {
+            Ok(claim) => return Ok(Some(claim)),
+            Err(_) if self.renews_hold(&command.operation) => return Ok(None),
+            Err(reason) => self.pace_upload(&command.operation, Err(read_only(&reason))),
+        };
+        refused.or_else(|refused| self.unless_repeated(command, refused)).map(|()| None)
     }
 
-    /// Keeps the [pace](super::follower_pace) of the followers. Fails with the reason if they lack space by now.
-    async fn await_followers(&self, bytes: u64) -> Result<(), Arc<str>> {
-        if !self.budget.follower_pace().has_short_peers() || !self.state.capabilities().linearizable {
-            return Ok(());
+    /// Returns the uptime at which a command keeps the [pace](super::peer_space) of the followers, if they have one.
+    fn schedule_for_followers(&self, bytes: u64) -> Result<Option<Duration>, Refusal> {
+        if !self.budget.peer_space().has_short_peers() {
+            return Ok(None);
         }
-        let check = || self.adds_refused.lock().unpoisoned().clone().map_or(Ok(()), Err);
-        check()?;
-        let voters: Vec<_> = self.status.borrow().voters.iter().map(|(_, node)| *node).collect();
-        let delay = self.budget.follower_pace().schedule(bytes, &voters, R::uptime());
-        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-            R::sleep(delay).await;
-        }
-        check()
+        let voters = self.needed_voters();
+        let start = self.budget.peer_space().schedule(bytes, &voters, R::uptime());
+        start
+            .map(Some)
+            .ok_or_else(|| refusal::busy("writes are slowed down, because a replica has little disk space"))
+    }
+
+    /// Returns the nodes of which a majority must store a write. None for the kinds that write to one replica first.
+    pub(super) fn needed_voters(&self) -> Vec<NodeId> {
+        let has_majority = self.state.capabilities().linearizable;
+        self.status.borrow().voters.iter().map(|(_, node)| *node).filter(|_| has_majority).collect()
+    }
+
+    fn full_replicas(&self) -> FullReplicas {
+        self.full_replicas.lock().unpoisoned().clone()
     }
 
     fn disk_bytes(&self, command: &Command) -> Option<u64> {

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::budget::{Budget, Limits};
+use super::checks::FullReplicas;
 use super::deadline::EarliestDeadline;
 use super::files::FileUse;
 use super::held_views::HeldViews;
@@ -23,6 +24,7 @@ use super::metrics::ShardMetrics;
 use super::order::WriteOrder;
 use super::quota::WriteRate;
 use super::recent_objects::RecentObjects;
+use super::repeats::OpenAttempts;
 use super::series::Series;
 use super::share::ShareProposer;
 use super::waiters::Waiters;
@@ -52,8 +54,8 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) limits: watch::Receiver<Limits>,
     pub(super) settings: watch::Receiver<Settings>,
-    /// The reason for rejecting commands that add data, regardless of this node's free space.
-    pub(super) adds_refused: Arc<Mutex<Option<Arc<str>>>>,
+    pub(super) full_replicas: Mutex<FullReplicas>,
+    pub(super) attempts: Mutex<OpenAttempts>,
     /// The budget that the data counts against, if the collection is in memory.
     pub(super) memory: OnceLock<Arc<MemoryBudget>>,
     pub(super) write_rate: WriteRate<R::Instant>,

@@ -39,8 +39,9 @@ impl<R: Runtime> RequestHandler<R> {
         if self.limits.borrow().is_volatile {
             return Ok(());
         }
-        let voters = self.state.status().borrow().voters.iter().map(|(_, node)| *node).collect::<Vec<_>>();
-        let admitted = self.budget.uploads().admit(bytes.saturating_add(IN_FLIGHT_BYTES), &voters);
+        let voters = self.needed_voters();
+        let of_followers = self.budget.peer_space().of_majority(&voters);
+        let admitted = self.budget.uploads().admit(bytes.saturating_add(IN_FLIGHT_BYTES), of_followers);
         admitted.map_err(|(spare, may_fit)| {
             let spare = spare.saturating_sub(IN_FLIGHT_BYTES);
             let message =

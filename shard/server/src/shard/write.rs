@@ -17,6 +17,7 @@ use openraft_rt::Instant as _;
 
 use super::budget::Ticket;
 use super::handler::{Finished, RequestHandler};
+use super::repeats::Attempt;
 use super::traffic::{Kind, Phase, Stopwatch};
 use super::wait::TimeLimits;
 use super::{quota, refusal};
@@ -142,7 +143,10 @@ impl<R: Runtime> RequestHandler<R> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         let samples = self.series.admit::<R>(&*self.state, &mut command.operation);
-        match self.propose(command).await.map_err(refusal::of)? {
+        let attempt = self.begin_attempt(&command);
+        let outcome = self.propose(command).await.map_err(refusal::of)?;
+        attempt.into_iter().for_each(Attempt::finish);
+        match outcome {
             Outcome::Refused(state::Refusal::Quota(exceeded)) => {
                 self.write_rate.give_back(writes);
                 Err(self.limits.borrow().quota.refusal(exceeded))

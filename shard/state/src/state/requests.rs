@@ -11,11 +11,13 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use ahash::{HashMap, HashMapExt};
 use bytes::Bytes;
 use odgm_shard_protocol::model::series::Mark;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use odgm_storage::unpoisoned::Unpoisoned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::counters::Counters;
@@ -33,11 +35,32 @@ const FORGET_PER_COMMAND: usize = 2;
 
 const ANSWERS: Sequence = Sequence { keyspace: Keyspace::Index, prefix: b"q" };
 
+/// The latest position of each id in the queue, keyed by its xxh3-128. A table shares it with its views.
+#[derive(Debug, Clone, Default)]
+pub struct Places(Arc<Mutex<HashMap<u128, u64>>>);
+
+impl Places {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u128, u64>> {
+        self.0.lock().unpoisoned()
+    }
+
+    fn get(&self, rid: &[u8]) -> Option<u64> {
+        self.lock().get(&xxh3_128(rid)).copied()
+    }
+
+    /// Returns whether the view has an outcome of this command, which may be outside the window by now.
+    pub(super) fn remembers(&self, view: &dyn DataView, command: &Command) -> Result<bool> {
+        let Some(place) = command.rid.as_ref().and_then(|rid| self.get(rid)) else { return Ok(false) };
+        Ok(read(view, place)?.is_some_and(|first| {
+            Some(&first.rid) == command.rid.as_ref() && first.operation == fingerprint(&command.operation)
+        }))
+    }
+}
+
 /// The positions of the outcomes in the queue.
 #[derive(Debug)]
 pub struct Requests {
-    /// The latest position of each id, keyed by its xxh3-128.
-    places: HashMap<u128, u64>,
+    places: Places,
     /// Log time and hashed id of every position from `Counters::requests_start` on.
     queue: VecDeque<(u64, u128)>,
     /// Like `places`, for claims alone, because another command may reuse the id of an old claim.
@@ -52,7 +75,7 @@ impl Requests {
     pub(crate) fn load(view: &dyn DataView, counters: &Counters) -> Result<Self> {
         let rows = SequenceWriter::new(ANSWERS);
         let mut loaded = Requests {
-            places: HashMap::new(),
+            places: Places::default(),
             queue: VecDeque::new(),
             claims: HashMap::new(),
             unwritten: Vec::new(),
@@ -68,6 +91,13 @@ impl Requests {
             return Err(Error::Internal(format!("found {found} remembered requests, expected {wanted}")));
         }
         Ok(loaded)
+    }
+
+    /// Keeps the positions in `places` from now on, in place of its contents.
+    pub fn share(&mut self, places: &Places) {
+        let loaded = std::mem::take(&mut *self.places.lock());
+        *places.lock() = loaded;
+        self.places = places.clone();
     }
 
     /// Runs a command, or returns its remembered outcome.
@@ -108,8 +138,8 @@ impl Requests {
         cutoff: u64,
     ) -> Result<Outcome> {
         let fingerprint = fingerprint(&operation);
-        if let Some(place) = self.places.get(&xxh3_128(&rid))
-            && let Some(first) = self.remembered(executor, *place)?
+        if let Some(place) = self.places.get(&rid)
+            && let Some(first) = self.remembered(executor, place)?
             && first.time >= cutoff
             && first.rid == rid
         {
@@ -160,8 +190,7 @@ impl Requests {
         if let Some(at) = place.checked_sub(first_unwritten) {
             return Ok(self.unwritten.get(at as usize).cloned());
         }
-        let found = ANSWERS.read(executor.overlay.view(), place..=place, Direction::Forward).next();
-        found.map(|found| decode(&found?.1)).transpose()
+        read(executor.overlay.view(), place)
     }
 
     fn push(&mut self, place: u64, remembered: &Remembered) {
@@ -169,7 +198,7 @@ impl Requests {
         if let Outcome::Claimed(_) = remembered.outcome {
             self.claims.insert(hashed, place);
         }
-        self.places.insert(hashed, place);
+        self.places.lock().insert(hashed, place);
         self.queue.push_back((time, hashed));
     }
 
@@ -183,8 +212,9 @@ impl Requests {
             executor.counters.requests_start += 1;
             self.rows.remove(executor.overlay.derived(), place);
             // A later outcome may have reused the id.
-            if self.places.get(&hashed) == Some(&place) {
-                self.places.remove(&hashed);
+            let mut places = self.places.lock();
+            if places.get(&hashed) == Some(&place) {
+                places.remove(&hashed);
             }
             if self.claims.get(&hashed) == Some(&place) {
                 self.claims.remove(&hashed);
@@ -208,6 +238,11 @@ pub fn outcomes<'a>(
 /// Returns whether a claim with this request id may be remembered.
 pub(super) fn has_claimed(view: &dyn DataView, rid: &[u8]) -> Result<bool> {
     Ok(view.exists(Keyspace::Index, &claim_row(xxh3_128(rid)))?)
+}
+
+fn read(view: &dyn DataView, place: u64) -> Result<Option<Remembered>> {
+    let found = ANSWERS.read(view, place..=place, Direction::Forward).next();
+    found.map(|found| decode(&found?.1)).transpose()
 }
 
 fn claim_row(hashed: u128) -> Bytes {

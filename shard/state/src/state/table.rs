@@ -18,7 +18,7 @@ use super::history::{self, History};
 use super::index::{StoredSettings, read_settings};
 use super::overlay::Overlay;
 use super::recent::RecentHeads;
-use super::requests::Requests;
+use super::requests::{Places, Requests};
 use super::view::{ObjectView, ViewSource};
 use super::{layout, usage};
 use crate::ntp::unix_ms;
@@ -68,6 +68,7 @@ pub struct ObjectTable {
     steps: Vec<ClockStep>,
     /// `None` after a call failed partway; the next call reloads it.
     derived: Option<Derived>,
+    places: Places,
 }
 
 /// In-memory state derived from the rows.
@@ -85,6 +86,13 @@ impl Derived {
             history: History::load(view)?,
             recent: RecentHeads::default(),
         })
+    }
+
+    /// See [`Requests::share`].
+    #[must_use]
+    pub fn sharing(mut self, places: &Places) -> Self {
+        self.requests.share(places);
+        self
     }
 }
 
@@ -131,10 +139,11 @@ impl ObjectTable {
         let view = storage.view();
         let membership = view.get(Keyspace::Meta, layout::MEMBERSHIP)?;
         let settings = read_settings(view.as_ref())?;
-        let derived = Some(Derived::load(view.as_ref(), &counters)?);
+        let places = Places::default();
+        let derived = Some(Derived::load(view.as_ref(), &counters)?.sharing(&places));
         let steps = read_steps(view.as_ref())?;
         drop(view);
-        Ok(ObjectTable { storage, counters, membership, settings, steps, derived })
+        Ok(ObjectTable { storage, counters, membership, settings, steps, derived, places })
     }
 
     /// Returns the last applied position.
@@ -174,7 +183,7 @@ impl ObjectTable {
 
     /// Returns a source of views that needs no access to the table.
     pub fn views(&self) -> ViewSource {
-        ViewSource::new(self.storage.clone())
+        ViewSource::new(self.storage.clone()).with_places(self.places.clone())
     }
 
     /// Applies inputs in order; each must be above the last applied position. They are written in one batch
@@ -217,7 +226,7 @@ impl ObjectTable {
         let mut settings = self.settings.clone();
         let derived = match self.derived.take() {
             Some(derived) => derived,
-            None => Derived::load(view.as_ref(), &counters)?,
+            None => Derived::load(view.as_ref(), &counters)?.sharing(&self.places),
         };
         let Derived { mut requests, mut history, recent } = derived;
         let mut overlay = Overlay::new(view.as_ref(), recent).with_counters(&counters);

@@ -14,9 +14,12 @@ use super::layout::{
     self, HeadRow, RowFormat, Stored, read_head, read_head_row, read_summary, read_value_beside,
 };
 use super::listing::Listing;
+use super::requests::Places;
 use super::visibility::{Remaining, Visibility};
 use super::{change_row, coordination, expiry, plan, requests, usage};
-use crate::state::{Change, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage};
+use crate::state::{
+    Change, Command, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage,
+};
 use crate::{Error, Result};
 
 pub use super::Record;
@@ -32,16 +35,23 @@ pub type Records<'a> = Box<dyn Iterator<Item = Result<(ObjectKey, Record)>> + Se
 #[derive(Debug, Clone)]
 pub struct ViewSource {
     storage: Arc<dyn ApplicationDataStorage>,
+    places: Option<Places>,
 }
 
 impl ViewSource {
     pub fn new(storage: Arc<dyn ApplicationDataStorage>) -> Self {
-        ViewSource { storage }
+        ViewSource { storage, places: None }
+    }
+
+    /// Lets the views find the [remembered](ObjectView::remembers) commands.
+    #[must_use]
+    pub fn with_places(self, places: Places) -> Self {
+        ViewSource { places: Some(places), ..self }
     }
 
     /// Returns a view of the current state, which includes everything applied before this call.
     pub fn view(&self) -> ObjectView {
-        ObjectView::new(self.storage.view())
+        ObjectView { places: self.places.clone(), ..ObjectView::new(self.storage.view()) }
     }
 }
 
@@ -52,6 +62,7 @@ pub struct ObjectView {
     revision: Result<u64>,
     gate: Gate,
     pub(super) visibility: Visibility,
+    places: Option<Places>,
 }
 
 impl ObjectView {
@@ -61,13 +72,14 @@ impl ObjectView {
         let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
         let gate = counters.as_ref().map(|counters| counters.gate).unwrap_or_default();
         let revision = counters.map(|counters| counters.revision);
-        ObjectView { view, revision, gate, visibility: Visibility { has_deletions, ..Visibility::default() } }
+        let visibility = Visibility { has_deletions, ..Visibility::default() };
+        ObjectView { view, revision, gate, visibility, places: None }
     }
 
     /// Wraps the rows of an earlier revision, which have no counters.
     pub(super) fn of_rows(view: Box<dyn DataView>, revision: u64) -> Self {
         let visibility = Visibility { has_deletions: true, ..Visibility::default() };
-        ObjectView { view, revision: Ok(revision), gate: Gate::default(), visibility }
+        ObjectView { view, revision: Ok(revision), gate: Gate::default(), visibility, places: None }
     }
 
     /// Returns this view with the keys hidden that have expired at `horizon` but are not yet deleted.
@@ -140,6 +152,13 @@ impl ObjectView {
         let view = self.healthy()?;
         Ok(coordination::has_unclaimed(view, now_ms)?
             || rid.map_or(Ok(false), |rid| requests::has_claimed(view, rid))?)
+    }
+
+    /// Returns whether the outcome of this command is remembered under its request id. Always `false` unless the view
+    /// comes from a table.
+    pub fn remembers(&self, command: &Command) -> Result<bool> {
+        let view = self.healthy()?;
+        self.places.as_ref().map_or(Ok(false), |places| places.remembers(view, command))
     }
 
     /// Returns the last revision in this view. Returns 0 if nothing was ever changed, or if the data layer

@@ -27,6 +27,7 @@ use super::tree::{Delta, Fingerprint, Range, Tree};
 use crate::runtime::ntp64;
 use crate::state::counters::Counters;
 use crate::state::index::{StoredSettings, read_settings};
+use crate::state::requests::Places;
 use crate::state::table::{Derived, load_counters, store_counters};
 use crate::state::view::ViewSource;
 use crate::state::{Change, Command, ObjectView, Outcome, Position, layout};
@@ -74,6 +75,7 @@ pub struct MstTable {
     settings: StoredSettings,
     /// `None` after a call that failed midway; the next call reloads it.
     derived: Option<Derived>,
+    places: Places,
     tree: Tree,
     agreed: Agreement,
     tombstones: u64,
@@ -96,7 +98,8 @@ impl MstTable {
         let counters = load_counters(storage.as_ref())?;
         let view = storage.view();
         let settings = read_settings(view.as_ref())?;
-        let derived = Some(Derived::load(view.as_ref(), &counters)?);
+        let places = Places::default();
+        let derived = Some(Derived::load(view.as_ref(), &counters)?.sharing(&places));
         let row = view.get(Keyspace::Meta, AGREEMENT)?;
         let agreed: Agreement =
             row.map_or_else(|| Ok(Agreement::default()), |row| layout::decode_record("agreement", &row))?;
@@ -116,6 +119,7 @@ impl MstTable {
             counters,
             settings,
             derived,
+            places,
             tree,
             agreed,
             tombstones,
@@ -158,7 +162,7 @@ impl MstTable {
 
     /// Returns a source of views that needs no access to the table.
     pub fn views(&self) -> ViewSource {
-        ViewSource::new(self.storage.clone())
+        ViewSource::new(self.storage.clone()).with_places(self.places.clone())
     }
 
     /// Returns the clock; every future stamp is greater.
@@ -335,7 +339,7 @@ impl MstTable {
     fn edit<'a>(&mut self, view: &'a dyn DataView, now: u64) -> Result<Edit<'a>> {
         let derived = match self.derived.take() {
             Some(derived) => derived,
-            None => Derived::load(view, &self.counters)?,
+            None => Derived::load(view, &self.counters)?.sharing(&self.places),
         };
         let (newest, unmoved) = (self.newest, self.unmoved());
         let times = EditTimes { now, newest, unmoved, retired: self.agreed.retired };
