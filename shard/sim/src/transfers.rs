@@ -73,7 +73,8 @@ pub(super) async fn rolling_restart(cluster: &Arc<Cluster>) {
                 running.in_process(supervisor.leave()).await;
             }
             cluster.crash(node, Power::Kept, CALM / 2);
-            SimulatedRuntime::sleep(CALM).await;
+            // The next node leaves before, during or after the return of the partition.
+            SimulatedRuntime::sleep(CALM / 2 + Duration::from_millis(world::between(2_000, 8_000))).await;
         }
     };
     let mut restart = std::pin::pin!(restart);

@@ -70,7 +70,8 @@ pub(super) fn local_problems(node: &NodeSnapshot, reasons: &[String]) -> Vec<Pro
     let mut problems = storage::problems(node);
     if disk.state() != DiskSpaceState::Ample {
         let message = format!("{name} accepts only deletes: {disk}");
-        problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
+        problems
+            .push(Problem::outage(message, "Enlarge its volume, or delete data and lower events.retain."));
     } else if let Status::Degraded { reason } | Status::Unhealthy { error: reason } = node.storage.overall() {
         let remedy = "Check its disk. The node rebuilds a damaged replica if another one is healthy.";
         problems.push(Problem::warning(format!("storage on {name}: {reason}"), remedy));

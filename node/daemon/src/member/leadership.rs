@@ -52,6 +52,11 @@ pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &S
     if tokio::time::timeout(LONGEST_TRANSFER, join(transferred, supervisor.leave())).await.is_err() {
         tracing::info!("timed out waiting for leadership transfers; some groups have no new leader yet");
     }
+    if tokio::time::timeout(LONGEST_TRANSFER, supervisor.exchange_with_remaining()).await.is_err() {
+        tracing::warn!(
+            "timed out sending the latest writes of mst and eventual collections to the other nodes"
+        );
+    }
 }
 
 /// Transfers leadership to a responsive, caught-up replica on a node accepted by `may_lead`. Returns whether

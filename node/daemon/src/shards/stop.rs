@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
-use odgm_shard_server::replication::Role;
 use odgm_transport::link::PeerId;
 
 use crate::member::system_requests::ask_system_shard;
@@ -118,7 +117,7 @@ async fn is_released(host: &ShardHost, shard: &ShardRecord, running: &RunningRep
     let Some(mst) = &replica.mst else { return true };
     mst.place(shard.replicas.clone());
     // It accepts writes until it has handed over.
-    if replica.state.status().borrow().role == Role::Serving {
+    if mst.holds() {
         return false;
     }
     match mst.push_all().await {

@@ -96,6 +96,35 @@ async fn a_divergent_partition_stores_each_plain_put_once_through_a_restart_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_quick_rolling_restart_loses_no_write_of_two_divergent_replicas_in_memory() {
+    let collection = "{name: default, partitions: 6, replicas: 2, replication: eventual, storage: memory}";
+    let settings = vec![format!("collections=[{collection}]")];
+    let mut cluster = Cluster::start(&Setup { settings, ..Setup::default() });
+    let (things, stop) =
+        (cluster.client(2).await.collection("default").unwrap(), Arc::new(AtomicBool::new(false)));
+    let writing = tokio::spawn({
+        let stop = stop.clone();
+        async move {
+            let mut written = 0;
+            while !stop.load(Ordering::Relaxed) {
+                things.put(&format!("o{written}"), "x").await.unwrap();
+                written += 1;
+            }
+            written
+        }
+    });
+    for node in [0, 1, 0, 1] {
+        assert_eq!(cluster[node].terminate(), Some(0));
+        cluster[node].restart();
+    }
+    stop.store(true, Ordering::Relaxed);
+
+    let written: u64 = writing.await.unwrap();
+    let count = || cluster[2].done(&["list", "default", "--count"]).trim().parse();
+    odgm_harness::until("all writes are found", || count() == Ok(written));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_and_a_caller_that_waits_for_a_lock_resume_after_transfers() {
     const TTL: Duration = Duration::from_secs(600);
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });

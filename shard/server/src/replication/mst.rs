@@ -24,6 +24,7 @@ pub(crate) mod salvage;
 mod shard;
 mod stamp;
 mod table;
+mod tenure;
 mod traffic;
 mod tree;
 mod unsupported;

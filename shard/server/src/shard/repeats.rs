@@ -94,7 +94,9 @@ impl<R: Runtime> RequestHandler<R> {
             return Err(refused);
         };
         // Read before the view, which then has the outcome of a decided attempt.
-        let applied = self.status.borrow().applied.map(|at| at.index);
+        let ShardStatus { applied, last_log_index, .. } = *self.status.borrow();
+        // Another leader may have shortened the log.
+        let applied = applied.map(|at| if Some(at.index) < last_log_index { at.index } else { u64::MAX });
         let is_open = self.attempts.lock().unpoisoned().is_open(xxh3_64(rid), applied);
         if self.state.view().remembers(command).map_err(refusal::of)? {
             return Ok(());

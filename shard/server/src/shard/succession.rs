@@ -102,9 +102,15 @@ impl<R: Runtime> Departure<R> {
         let intake = self.intake.upgrade()?;
         let recorded = intake.handover().close(self.term);
         intake.handover_changed.notify_one();
-        // After a timeout, the commands fail or succeed as in any other change of leader.
-        let _ = R::timeout(STEP_TIMEOUT, intake.flush()).await;
+        self.flush().await;
         Some(recorded)
+    }
+
+    /// Waits for the accepted commands. After a timeout, they fail or succeed as in any other change of leader.
+    pub(crate) async fn flush(&self) {
+        if let Some(intake) = self.intake.upgrade() {
+            let _ = R::timeout(STEP_TIMEOUT, intake.flush()).await;
+        }
     }
 
     /// Ends the hand-over of a replica without terms, after it has resigned.

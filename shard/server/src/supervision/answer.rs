@@ -39,11 +39,14 @@ impl<R: Runtime> Supervisor<R> {
                     probe_routers::<R>(session, &shard).await;
                 }
             }
-            Message::StandBy { group, term } => {
-                let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
+            Message::Successor { group } => {
+                self.host.mst(group).filter(|_| !self.condition(group).needs_source())?;
                 if let Some(reason) = self.refusal_to_succeed(group) {
                     return Some(Reply::Refused(reason.to_owned()));
                 }
+            }
+            Message::StandBy { group, term } => {
+                let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
                 if !object.stand_by(term).await {
                     return object.is_retired().then(|| Reply::Refused(STOPPING.to_owned()));
                 }
@@ -52,7 +55,7 @@ impl<R: Runtime> Supervisor<R> {
             }
             Message::Succeed { group, term, served } => {
                 self.host.object(group)?.succeed(term, &served).then_some(())?;
-                self.host.mst(group).is_none_or(|mst| mst.take_over()).then_some(())?;
+                self.host.mst(group).is_none_or(|mst| mst.take_over(NodeId(from.0))).then_some(())?;
             }
             Message::Log { group } => return Some(Reply::Log(LogEnd::of(&*self.host.raft(group)?))),
             Message::Source { group } => return self.source(group).map(Reply::Source),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use odgm_shard_protocol::object::GroupId;
@@ -13,22 +14,28 @@ use odgm_transport::link::{Links, PeerId, RpcError};
 use super::messages::Message;
 use super::round_trips::await_requests;
 use super::supervisor::Supervisor;
+use crate::cluster::ReplicaRecord;
 use crate::planted::{Bug, planted};
 use crate::replication::mst::MstShard;
 use crate::replication::{Role, ShardState};
 use crate::runtime::Runtime;
-use crate::shard::{Departure, ObjectShard};
+use crate::shard::ObjectShard;
 
 /// Why a replica that serves refuses to stand by.
 const SERVES: &str = "the target serves already";
 /// Why a running replica refuses that does not expect the partition, or that clients cannot reach.
 const NOT_NEXT: &str = "the target is not ready to serve";
-/// How long a replica keeps serving although its successor refuses as [`NOT_NEXT`]. The nodes then probably disagree
+/// How long a successor may take to catch up, or refuse as [`NOT_NEXT`]. After such refusals, the nodes probably disagree
 /// for good about which of them is reachable.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// The time to catch up if this node is stopping, drained or low on disk space.
+const URGENT_EXCHANGE: Duration = Duration::from_millis(500);
+/// How long a successor must have been ready otherwise. A zenoh peer reaches it only over a connection of its own, which it
+/// retries every 4 s at most by default.
+const SETTLED: Duration = Duration::from_secs(6);
 /// The intervals at which a successor is asked again.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
-const LAST_RETRY: Duration = Duration::from_millis(500);
+const LAST_RETRY: Duration = Duration::from_millis(200);
 /// The least time between two reports of the held partitions, of which thousands may change at once.
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -42,6 +49,18 @@ impl<R: Runtime> Supervisor<R> {
         let _ = held.wait_for(|held| held.values().all(Option::is_none)).await;
     }
 
+    /// Gives the nodes that stay the writes of `mst` and `eventual` partitions that they lack. A replica in memory would
+    /// take these with it.
+    pub async fn exchange_with_remaining(&self) {
+        let statuses = self.mst_router.liveness.statuses();
+        let is_leaving = |node| statuses.valid().any(|(id, status)| id == node && status.leaving);
+        let replicas =
+            Vec::from_iter(self.host.running().into_iter().filter_map(|group| self.host.mst(group)));
+        let pairs = replicas.iter().flat_map(|mst| mst.others().into_iter().map(move |other| (mst, other)));
+        let pairs = pairs.filter(|(_, other)| self.mst_router.sees(other.node) && !is_leaving(other.node));
+        join_all(pairs.map(|(mst, other)| mst.exchange_with(other))).await;
+    }
+
     /// Reports the partitions that this node holds, and hands over those with a successor. Never completes.
     pub(super) async fn hand_over_divergent(&self) {
         let mut held = self.mst_router.held.subscribe();
@@ -50,9 +69,12 @@ impl<R: Runtime> Supervisor<R> {
             let groups = held.borrow_and_update().clone();
             self.mst_router.liveness.update(|own| own.holding = groups.keys().copied().collect());
             for (group, _) in groups.into_iter().filter(|(_, successor)| successor.is_some()) {
-                if let (Some(mst), Some(object)) = (self.host.mst(group), self.host.object(group))
-                    && begun.insert(group)
-                {
+                let Some((mst, object)) = self.host.mst(group).zip(self.host.object(group)) else {
+                    // The replica is still starting.
+                    held.mark_changed();
+                    continue;
+                };
+                if begun.insert(group) {
                     let task = R::spawn(hand_over(mst, object, self.mst_router.links().clone()));
                     running.push(async move { (group, task.await).0 });
                 }
@@ -83,50 +105,73 @@ impl<R: Runtime> Supervisor<R> {
 
 /// Runs until the replica has no successor any more.
 async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>>, links: Arc<Links>) {
-    let (group, mut pause, mut refused_since) = (mst.group(), FIRST_RETRY, None);
+    let (group, mut pause) = (mst.group(), FIRST_RETRY);
+    let (mut ready, mut refused_since) = (None, None);
     while let Some(successor) = mst.successor() {
         if !object.answers() || planted(Bug::ResignAtOnce) {
-            return mst.resign();
+            return mst.resign(None);
         }
-        if let Some(departure) = object.depart() {
-            let peer = PeerId(successor.node.0);
-            match links.ask(peer, &Message::StandBy { group, term: departure.term }).await {
-                Ok(_) => return pass_requests(&mst, &object, &links, departure, peer).await,
-                Err(RpcError::Rejected(reason)) if reason == SERVES => return mst.resign(),
-                Err(RpcError::Rejected(reason)) if reason == NOT_NEXT => {
-                    if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + PATIENCE {
-                        warn_of_loss(&object);
-                        return mst.resign();
-                    }
+        let peer = PeerId(successor.node.0);
+        match links.ask(peer, &Message::Successor { group }).await {
+            Ok(_) => {
+                refused_since = None;
+                let process = (peer, links.epoch_of(peer));
+                let since = ready.filter(|(known, _)| *known == process).map_or_else(R::uptime, |it| it.1);
+                ready = Some((process, since));
+                let is_due = mst.is_handicapped() || R::uptime() >= since + SETTLED;
+                if is_due && pass_partition(&mst, &object, &links, successor).await.is_some() {
+                    return;
                 }
-                // The successor has not started yet, or will soon count as unreachable.
-                Err(_) => {}
             }
+            Err(RpcError::Rejected(reason)) if reason == SERVES => return mst.resign(Some(successor.node)),
+            Err(RpcError::Rejected(reason)) if reason == NOT_NEXT => {
+                if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + PATIENCE {
+                    warn_of_loss(&object);
+                    return mst.resign(None);
+                }
+            }
+            // The successor has not started yet, or will soon count as unreachable.
+            Err(_) => {}
         }
         R::sleep(pause).await;
         pause = LAST_RETRY.min(2 * pause);
     }
 }
 
-async fn pass_requests<R: Runtime>(
+/// Returns `None` if the replica keeps the partition.
+async fn pass_partition<R: Runtime>(
     mst: &MstShard<R>,
-    object: &ObjectShard<R>,
+    object: &Arc<ObjectShard<R>>,
     links: &Links,
-    departure: Departure<R>,
-    successor: PeerId,
-) {
+    successor: ReplicaRecord,
+) -> Option<()> {
+    let (group, peer, began) = (mst.group(), PeerId(successor.node.0), R::uptime());
+    // A successor that has been away would serve old values. It receives the later writes as they happen.
+    let impatient = async {
+        while R::uptime() < began + if mst.is_handicapped() { URGENT_EXCHANGE } else { PATIENCE } {
+            R::sleep(LAST_RETRY).await;
+        }
+    };
+    R::select2(mst.exchange_with(successor), impatient).await;
+
+    let departure = object.depart().filter(|_| mst.successor() == Some(successor))?;
+    links.ask(peer, &Message::StandBy { group, term: departure.term }).await.ok()?;
     await_requests(object, links).await;
     // Closing is final, so a successor that has failed meanwhile must not cause it.
-    if links.ask(successor, &Message::Ping).await.is_err() {
-        return;
-    }
-    let Some(served) = departure.try_close().await else { return };
-    let succeed = Message::Succeed { group: mst.group(), term: departure.term, served };
-    if links.ask(successor, &succeed).await.is_err() {
+    links.ask(peer, &Message::Ping).await.ok()?;
+    let served = departure.try_close().await?;
+    // The successor writes the captured samples that it has not seen stored, so it must have all writes first.
+    mst.stop_writing();
+    departure.flush().await;
+    mst.await_delivery(successor).await;
+    let is_confirmed =
+        links.ask(peer, &Message::Succeed { group, term: departure.term, served }).await.is_ok();
+    if !is_confirmed {
         warn_of_loss(object);
     }
-    mst.resign();
+    mst.resign(is_confirmed.then_some(successor.node));
     departure.end_term();
+    Some(())
 }
 
 fn warn_of_loss<R: Runtime>(object: &ObjectShard<R>) {

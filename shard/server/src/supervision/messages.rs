@@ -33,6 +33,8 @@ pub(super) enum Message {
     Ping,
     /// Requests a reply after a round trip to the receiver's peers and routers, for the transfer of a shard.
     Probe { shard: String },
+    /// Asks whether the receiver's divergent replica is ready to succeed the sender.
+    Successor { group: GroupId },
     /// Makes the receiver's replica declare its keys and hold requests, to succeed the leader of `term`.
     StandBy { group: GroupId, term: u64 },
     /// Tells a replica that stands by which requests the sender has served.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use odgm_shard_server::cluster::Replication::{self, Eventual, Mst, Raft};
 use odgm_shard_server::planted::Bug;
-use odgm_shard_sim::{Kind, Plan, Scenario};
+use odgm_shard_sim::{Kind, Plan, Scenario, run_with};
 
 use crate::search::search;
 
@@ -48,6 +48,15 @@ fn a_transfer_loses_no_put_on_a_slow_link() {
 fn a_rolling_restart_of_divergent_replicas_loses_no_put() {
     for kind in [Mst, Eventual] {
         scripted(Bug::ResignAtOnce, kind, Scenario::RollingRestart, "lossless transfer");
+        for seed in 2..40 {
+            let plan = Plan {
+                faults: vec![Kind::Latency],
+                nodes: 2 + seed % 2,
+                shards: 1,
+                ..Plan::of_kind(kind, seed)
+            };
+            assert_eq!(run_with(&plan, Some(Scenario::RollingRestart), false).violation, None, "seed {seed}");
+        }
     }
 }
 

@@ -6,22 +6,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::options::{ExchangePolicy, MstOptions};
-use super::role::{self, Handicap, RoleFacts, Server};
+use super::role::Tenure;
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use super::traffic::Traffic;
 use crate::cluster::ReplicaRecord;
-use crate::planted::{Bug, planted};
 use crate::replication::log_clock::{LogClock, WallSteps};
 use crate::replication::{ChangeSink, Role, ShardStatus};
 use crate::runtime::Runtime;
-use crate::state::Position;
 use crate::{Error, Result};
 
 /// A summary of a divergent replica's contents. Replicas with the same `root` hold the same data.
@@ -55,7 +53,7 @@ pub(super) struct MstContext {
     /// Set when the wall clock has stepped and some deadlines still need to be adjusted.
     pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
-    pub(super) server: Mutex<Server>,
+    pub(super) tenure: Mutex<Tenure>,
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,
     /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
@@ -131,78 +129,6 @@ impl MstContext {
 
     pub(super) fn route(&self, target: ReplicaId) -> Route {
         Route { group: self.group, target, sender: self.me }
-    }
-
-    pub(super) fn update_role(&self) {
-        self.decide_role(None);
-    }
-
-    /// Updates the [role](super::role). A hand-over sets with `serves` whether this replica counts as serving so far.
-    pub(super) fn decide_role(&self, serves: Option<bool>) {
-        // Locked until the status is set, because the next decision depends on it.
-        let mut server = self.server.lock().unpoisoned();
-        if self.has_failed() {
-            return;
-        }
-        let (router, placement) = (&self.router, self.placement.lock().unpoisoned().clone());
-        let (me, statuses) = (NodeId(router.links().me().0), router.liveness.statuses());
-        let hands_over = self.may_hand_over.load(Ordering::Relaxed) && router.held.receiver_count() > 0;
-        let is_withdrawn = router.is_withdrawn(me, self.group);
-        let handicap = |node| Handicap {
-            is_withdrawn: router.is_withdrawn(node, self.group),
-            is_leaving: hands_over && statuses.valid().any(|(id, status)| id == node && status.leaving),
-            is_avoided: router.is_avoided(node),
-        };
-        // A replica that has left the placement may have pushed its last entries already.
-        let serves = serves.map(|serves| serves && placement.iter().any(|record| record.replica == self.me));
-        let holds = serves.unwrap_or(hands_over && matches!(*server, Server::Me { .. }));
-        let others = statuses.valid().filter(|(node, it)| *node != me && it.holding.contains(&self.group));
-        let holders = others.map(|(node, _)| node).chain(holds.then_some(me));
-        let reachable = placement.iter().filter(|record| router.sees(record.node));
-        let facts = RoleFacts {
-            reachable: reachable.map(|record| (*record, handicap(record.node))).collect(),
-            holders: holders
-                .filter(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group))
-                .collect(),
-        };
-        *server = role::server(ReplicaRecord { replica: self.me, node: me }, facts);
-        let (role, serving, held) = match *server {
-            Server::Me { successor } => (Role::Serving, Some(me), Some(successor)),
-            Server::Other { node, .. } => (Role::Following, Some(node), None),
-            Server::Nobody => (Role::Leaderless, None, None),
-        };
-        let mut superseded = self.superseded.lock().unpoisoned();
-        if is_withdrawn && role == Role::Following && !planted(Bug::RunSupersededCommands) {
-            superseded.cancel();
-        } else if superseded.is_cancelled() {
-            *superseded = CancellationToken::new();
-        }
-        drop(superseded);
-        let voters: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
-        self.status.send_if_modified(|status| {
-            let changed = (status.role, status.serving, &status.voters) != (role, serving, &voters);
-            if changed {
-                // An empty shard also has a valid state.
-                let applied = status.applied.or(Some(Position { term: 0, index: 0 }));
-                *status = ShardStatus { role, serving, voters, applied, ..status.clone() };
-            }
-            changed
-        });
-        router.hold(self.group, held.filter(|_| hands_over));
-    }
-
-    /// Ends the replica's part in serving the partition.
-    pub(super) fn set_stopped(&self, failure: Option<&Error>) {
-        let mut server = self.server.lock().unpoisoned();
-        *server = Server::Nobody;
-        // A later replica of the group may hold the partition by now.
-        if !self.has_failed() {
-            self.router.hold(self.group, None);
-        }
-        self.status.send_modify(|status| {
-            (status.role, status.serving) = (Role::Stopped, None);
-            status.failure = status.failure.take().or_else(|| failure.map(Error::to_string));
-        });
     }
 
     /// Stops the replica after a failure of the data layer.

@@ -79,7 +79,7 @@ struct Peer {
 }
 
 /// The result of an exchange.
-struct Ended {
+pub(super) struct Ended {
     /// Whether the peer has tombstones.
     has_tombstones: bool,
     /// Whether either side skipped a value for lack of disk space.
@@ -286,7 +286,7 @@ fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
 }
 
 /// Runs one exchange.
-async fn exchange_with<R: Runtime>(
+pub(super) async fn exchange_with<R: Runtime>(
     context: &Arc<MstContext>,
     other: ReplicaRecord,
     has_tombstones: bool,

@@ -8,6 +8,9 @@ use odgm_shard_protocol::object::NodeId;
 
 use crate::cluster::ReplicaRecord;
 
+/// How long what a hand-over has shown overrides a status.
+const WITNESSED_ROUNDS: u64 = 2;
+
 /// Why a node should not serve a partition. The reasons are in descending order of weight.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Handicap {
@@ -29,14 +32,48 @@ pub(super) struct RoleFacts {
 }
 
 /// Who serves a partition, as one replica sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Server {
     /// This replica, until it has handed over to the successor, if there is one.
     Me { successor: Option<ReplicaRecord> },
     /// Another node. `is_predecessor` is set if it should hand over to this replica.
     Other { node: NodeId, is_predecessor: bool },
     /// No replica is reachable.
+    #[default]
     Nobody,
+}
+
+/// The last decision on the role, on which the next one depends.
+#[derive(Debug, Default)]
+pub(super) struct Tenure {
+    pub(super) server: Server,
+    /// Whether this replica is outside the placement, or its node has a [`Handicap`].
+    pub(super) is_handicapped: bool,
+    /// Whether it still holds the partition, but no longer writes.
+    pub(super) is_closed: bool,
+    pub(super) witnessed: Option<Witnessed>,
+}
+
+/// What a hand-over has shown about the other node, whose status says the same only a moment later. Without it, each of
+/// the two could yield to the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Witnessed {
+    pub(super) node: NodeId,
+    pub(super) holds: bool,
+    /// The round of the statuses in which it was seen.
+    pub(super) round: u64,
+}
+
+impl Witnessed {
+    /// Corrects the holders that the statuses name. Returns `false` if the statuses are to be trusted from now on.
+    pub(super) fn correct(&self, holders: &mut Vec<NodeId>, round: u64) -> bool {
+        if holders.contains(&self.node) == self.holds || round > self.round + WITNESSED_ROUNDS {
+            return false;
+        }
+        holders.retain(|holder| *holder != self.node);
+        holders.extend(self.holds.then_some(self.node));
+        true
+    }
 }
 
 pub(super) fn server(me: ReplicaRecord, mut facts: RoleFacts) -> Server {
@@ -79,6 +116,16 @@ mod tests {
                 Server::Nobody => "nobody".to_owned(),
             }
         })
+    }
+
+    #[test]
+    fn a_hand_over_overrides_a_status_until_that_agrees_or_has_had_time_to() {
+        let corrected = |holds, mut holders: Vec<NodeId>, round| {
+            let is_kept = Witnessed { node: NodeId(2), holds, round: 5 }.correct(&mut holders, round);
+            (is_kept, holders.len())
+        };
+        assert_eq!([7, 8].map(|round| corrected(true, vec![], round)), [(true, 1), (false, 0)]);
+        assert_eq!([true, false].map(|holds| corrected(holds, vec![NodeId(2)], 5)), [(false, 1), (true, 0)]);
     }
 
     #[test]

@@ -14,21 +14,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::context::{Digest, MstContext};
+use super::context::{Digest, MstContext, is_fatal};
 use super::exchanger::{self, push_all_to};
 use super::intake::{listen, write};
-use super::message::inheritance;
+use super::message::{inheritance, nudge};
 use super::options::{ExchangePolicy, MstOptions};
 use super::role::Server;
 use super::router::{Mailbox, MstRouter};
 use super::table::MstTable;
+use super::tenure::Cause;
 use super::unsupported;
 use crate::cluster::ReplicaRecord;
 use crate::cluster::program::DIVERGENT_HAND_OVER;
@@ -112,7 +113,7 @@ impl<R: Runtime> MstShard<R> {
             steps: Mutex::default(),
             moves_deadlines: AtomicBool::new(false),
             status: status_sender,
-            server: Mutex::new(Server::Nobody),
+            tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
@@ -162,26 +163,59 @@ impl<R: Runtime> MstShard<R> {
         self.context.update_role();
     }
 
+    pub(crate) fn others(&self) -> Vec<ReplicaRecord> {
+        self.context.others()
+    }
+
+    /// Returns whether this replica serves, or is still handing the partition over.
+    pub fn holds(&self) -> bool {
+        matches!(self.context.tenure.lock().unpoisoned().server, Server::Me { .. })
+    }
+
     /// Returns the replica that this one should hand the partition over to.
     pub(crate) fn successor(&self) -> Option<ReplicaRecord> {
-        let Server::Me { successor } = *self.context.server.lock().unpoisoned() else { return None };
+        let Server::Me { successor } = self.context.tenure.lock().unpoisoned().server else { return None };
         successor
+    }
+
+    /// Returns whether this replica has a reason of its own to hand over.
+    pub(crate) fn is_handicapped(&self) -> bool {
+        self.context.tenure.lock().unpoisoned().is_handicapped
     }
 
     /// Returns whether another replica should hand the partition over to this one.
     pub(crate) fn awaits_hand_over(&self) -> bool {
-        matches!(*self.context.server.lock().unpoisoned(), Server::Other { is_predecessor: true, .. })
+        matches!(self.context.tenure.lock().unpoisoned().server, Server::Other { is_predecessor: true, .. })
+    }
+
+    /// Runs one exchange now. The regular ones make up for a failure.
+    pub(crate) async fn exchange_with(&self, other: ReplicaRecord) {
+        match exchanger::exchange_with::<R>(&self.context, other, false).await {
+            Err(error) if is_fatal(&error) => self.context.fail(&error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    /// Waits until another replica has processed the writes that were sent to it, or for a second.
+    pub(crate) async fn await_delivery(&self, to: ReplicaRecord) {
+        let (route, timeout) = (self.context.route(to.replica), Duration::from_secs(1));
+        let _ = self.context.router.request(to.node, route, &nudge(), timeout).await;
+    }
+
+    /// Stops serving, but holds the partition until [`MstShard::resign`].
+    pub(crate) fn stop_writing(&self) {
+        self.context.decide_role(Cause::Closed);
     }
 
     /// Begins to serve at the end of a hand-over. Returns `false` if the replica cannot serve any more.
-    pub(crate) fn take_over(&self) -> bool {
-        self.context.decide_role(Some(true));
+    pub(crate) fn take_over(&self, from: NodeId) -> bool {
+        self.context.decide_role(Cause::TookOver(from));
         self.status.borrow().role == Role::Serving
     }
 
-    /// Stops serving, unless this replica is the preferred one.
-    pub(crate) fn resign(&self) {
-        self.context.decide_role(Some(false));
+    /// Stops holding the partition. `to` is the node that has taken it over.
+    pub(crate) fn resign(&self, to: Option<NodeId>) {
+        self.context.decide_role(Cause::Resigned(to));
     }
 
     /// Declares that the data is in memory, so that the replica accepts values while the disk is full.
@@ -227,7 +261,7 @@ impl<R: Runtime> MstShard<R> {
     /// # Errors
     /// Fails if no remaining replica accepted them or has taken over; some entries may then exist only on this replica.
     pub async fn push_all(&self) -> Result<()> {
-        if !self.context.is_placed() && self.status.borrow().role == Role::Serving {
+        if !self.context.is_placed() && self.holds() {
             return Err(Error::Unavailable("no other replica has taken over yet".to_owned()));
         }
         let others = self.context.others();
