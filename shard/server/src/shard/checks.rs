@@ -1,6 +1,5 @@
 //! The checks that reject a valid request because this replica cannot serve it now.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,20 +9,13 @@ use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::budget::DiskClaim;
-use super::handler::RequestHandler;
+use super::handler::{FullReplicas, RequestHandler};
 use super::quota::{is_large_put, is_renewal};
 use super::refusal;
 use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::replication::{MaintainedBy, Role, memory_policy, queue};
 use crate::runtime::Runtime;
 use crate::state::{Command, Operation};
-
-/// The reasons for rejecting commands because of the disks of other replicas.
-#[derive(Debug, Clone, Default)]
-pub(super) struct FullReplicas {
-    pub(super) refuses_adds: Option<Arc<str>>,
-    pub(super) refuses_all: Option<Arc<str>>,
-}
 
 impl<R: Runtime> RequestHandler<R> {
     /// Rejects the request unless this replica answers on the plane.
@@ -170,6 +162,22 @@ impl<R: Runtime> RequestHandler<R> {
     pub(super) fn needed_voters(&self) -> Vec<NodeId> {
         let has_majority = self.state.capabilities().linearizable;
         self.status.borrow().voters.iter().map(|(_, node)| *node).filter(|_| has_majority).collect()
+    }
+
+    /// Reconsiders a refusal for lack of space. Succeeds if the command only [repeats](super::repeats) an applied one.
+    pub(super) fn unless_repeated(&self, command: &Command, refused: Refusal) -> Result<(), Refusal> {
+        let Some(rid) = command.rid.as_ref().filter(|_| matches!(refused.code, Code::ReadOnly | Code::Quota))
+        else {
+            return Err(refused);
+        };
+        // Read before the view, which then has the outcome of a decided attempt.
+        let status = self.status.borrow().clone();
+        let is_open = self.attempts.lock().unpoisoned().contains(rid, &status);
+        if self.state.view().remembers(command).map_err(refusal::of)? {
+            return Ok(());
+        }
+        let open = || format!("an earlier attempt of this command may still be applied; {}", refused.message);
+        Err(if is_open { Refusal::new(Code::Unavailable, open()) } else { refused })
     }
 
     fn full_replicas(&self) -> FullReplicas {

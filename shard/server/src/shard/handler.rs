@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::budget::{Budget, Limits};
-use super::checks::FullReplicas;
 use super::deadline::EarliestDeadline;
 use super::files::FileUse;
 use super::held_views::HeldViews;
@@ -73,6 +72,13 @@ pub(super) struct RequestHandler<R: Runtime> {
     /// Cancelled when the shard closes, which ends all streams.
     pub(super) stop: CancellationToken,
     pub(super) runtime: std::marker::PhantomData<fn() -> R>,
+}
+
+/// The reasons for rejecting commands because of the disks of other replicas.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FullReplicas {
+    pub(super) refuses_adds: Option<Arc<str>>,
+    pub(super) refuses_all: Option<Arc<str>>,
 }
 
 impl<R: Runtime> RequestHandler<R> {

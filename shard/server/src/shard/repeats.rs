@@ -6,16 +6,11 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::handler::RequestHandler;
-use super::refusal;
 use crate::replication::ShardStatus;
-use crate::runtime::Runtime;
-use crate::state::Command;
 
 /// The proposed commands whose outcomes this replica does not know, by the hashes of their request ids.
 #[derive(Debug, Default)]
@@ -29,6 +24,13 @@ pub(super) struct OpenAttempts {
 }
 
 impl OpenAttempts {
+    /// Returns whether an attempt with this request id may still be applied by a replica with this status.
+    pub(super) fn contains(&self, rid: &[u8], status: &ShardStatus) -> bool {
+        // Another leader may have shortened the log.
+        let applied = |index| if Some(index) < status.last_log_index { index } else { u64::MAX };
+        self.is_open(xxh3_64(rid), status.applied.map(|at| applied(at.index)))
+    }
+
     fn begin(&mut self, id: u64) {
         *self.awaited.entry(id).or_default() += 1;
     }
@@ -62,7 +64,18 @@ pub(super) struct Attempt<'a> {
     is_finished: bool,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    /// Call this just before the command with this request id is proposed.
+    pub(super) fn begin(
+        attempts: &'a Mutex<OpenAttempts>,
+        status: &'a watch::Receiver<ShardStatus>,
+        rid: &[u8],
+    ) -> Self {
+        let id = xxh3_64(rid);
+        attempts.lock().unpoisoned().begin(id);
+        Attempt { attempts, status, id, is_finished: false }
+    }
+
     pub(super) fn finish(mut self) {
         self.is_finished = true;
     }
@@ -76,33 +89,6 @@ impl Drop for Attempt<'_> {
             let status = self.status.borrow();
             attempts.abandon(self.id, status.last_log_index, status.applied.map(|at| at.index));
         }
-    }
-}
-
-impl<R: Runtime> RequestHandler<R> {
-    /// Call this just before the command is proposed.
-    pub(super) fn begin_attempt(&self, command: &Command) -> Option<Attempt<'_>> {
-        let id = xxh3_64(command.rid.as_ref()?);
-        self.attempts.lock().unpoisoned().begin(id);
-        Some(Attempt { attempts: &self.attempts, status: &self.status, id, is_finished: false })
-    }
-
-    /// Reconsiders a refusal for lack of space. Succeeds if the command only repeats one that was applied.
-    pub(super) fn unless_repeated(&self, command: &Command, refused: Refusal) -> Result<(), Refusal> {
-        let Some(rid) = command.rid.as_ref().filter(|_| matches!(refused.code, Code::ReadOnly | Code::Quota))
-        else {
-            return Err(refused);
-        };
-        // Read before the view, which then has the outcome of a decided attempt.
-        let ShardStatus { applied, last_log_index, .. } = *self.status.borrow();
-        // Another leader may have shortened the log.
-        let applied = applied.map(|at| if Some(at.index) < last_log_index { at.index } else { u64::MAX });
-        let is_open = self.attempts.lock().unpoisoned().is_open(xxh3_64(rid), applied);
-        if self.state.view().remembers(command).map_err(refusal::of)? {
-            return Ok(());
-        }
-        let open = || format!("an earlier attempt of this command may still be applied; {}", refused.message);
-        Err(if is_open { Refusal::new(Code::Unavailable, open()) } else { refused })
     }
 }
 

@@ -143,7 +143,7 @@ impl<R: Runtime> RequestHandler<R> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         let samples = self.series.admit::<R>(&*self.state, &mut command.operation);
-        let attempt = self.begin_attempt(&command);
+        let attempt = command.rid.as_ref().map(|rid| Attempt::begin(&self.attempts, &self.status, rid));
         let outcome = self.propose(command).await.map_err(refusal::of)?;
         attempt.into_iter().for_each(Attempt::finish);
         match outcome {
