@@ -203,6 +203,10 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
     nodes[0].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
     until("the cluster's records reach the third node", || nodes[2].shard("later").is_some());
 
+    // The next leader does not say which entries are committed.
+    until("the second node leads", || {
+        nodes[0].run(&["shard", "transfer", "default/0", "--to", "odgm-1"]).status.success()
+    });
     nodes[1].kill();
     let cause = "the majority needs odgm-2, which has no disk space to catch up; absent nodes: odgm-1";
     let says = |arguments: &[&str]| {
@@ -211,6 +215,7 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
     };
     until("the status names the cause", || says(&["cluster", "status"]));
     until("a delete names the cause", || says(&["delete", "default/none", "--timeout", "3s"]));
+    assert!(!nodes[2].log().contains("removing the ballast"));
     nodes[1].restart();
 
     // The history keeps the deleted values, and one short disk does not shorten it.

@@ -25,6 +25,9 @@ pub(crate) struct Admission<R: Runtime> {
     group: GroupId,
     /// The sender and number of the last rejected stream. Its later appends would leave a gap in the log.
     refused: Option<(u64, u64)>,
+    /// The highest commit index that any leader has sent. openraft's leader sends an old one, or none, until it has
+    /// committed an entry itself.
+    committed: Option<u64>,
 }
 
 impl<R: Runtime> Admission<R> {
@@ -34,11 +37,12 @@ impl<R: Runtime> Admission<R> {
         state: Arc<ReplicaState>,
         group: GroupId,
     ) -> Self {
-        Admission { router, raft, state, group, refused: None }
+        Admission { router, raft, state, group, refused: None, committed: None }
     }
 
     /// Returns whether to accept an append from the stream with this sender and number.
     pub(crate) fn admits(&mut self, stream: (u64, u64), append: &AppendEntriesRequest<Types<R>>) -> bool {
+        self.committed = self.committed.max(append.leader_commit.map(|commit| commit.index));
         if self.refused == Some(stream) {
             return false;
         }
@@ -67,7 +71,7 @@ impl<R: Runtime> Admission<R> {
             return false;
         }
         let Some(first) = append.entries.iter().find(|entry| may_add(entry)) else { return false };
-        append.leader_commit.is_some_and(|commit| commit.index >= first.log_id.index) || self.is_spare()
+        self.committed >= Some(first.log_id.index) || self.is_spare()
     }
 
     /// Returns whether the group can commit without this replica and without others that are low on disk
