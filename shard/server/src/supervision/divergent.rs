@@ -27,7 +27,7 @@ const SERVES: &str = "the target serves already";
 const NOT_NEXT: &str = "the target is not ready to serve";
 /// How long a successor may take to catch up, or refuse as [`NOT_NEXT`]. After such refusals, the nodes probably disagree
 /// for good about which of them is reachable.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_WAIT: Duration = Duration::from_secs(20);
 /// The time to catch up if this node is stopping, drained or low on disk space.
 const URGENT_EXCHANGE: Duration = Duration::from_millis(500);
 /// How long a successor must have been ready otherwise. A zenoh peer reaches it only over a connection of its own, which it
@@ -125,7 +125,7 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
             }
             Err(RpcError::Rejected(reason)) if reason == SERVES => return mst.resign(Some(successor.node)),
             Err(RpcError::Rejected(reason)) if reason == NOT_NEXT => {
-                if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + PATIENCE {
+                if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + MAX_WAIT {
                     warn_of_loss(&object);
                     return mst.resign(None);
                 }
@@ -148,7 +148,7 @@ async fn pass_partition<R: Runtime>(
     let (group, peer, began) = (mst.group(), PeerId(successor.node.0), R::uptime());
     // A successor that has been away would serve old values. It receives the later writes as they happen.
     let impatient = async {
-        while R::uptime() < began + if mst.is_handicapped() { URGENT_EXCHANGE } else { PATIENCE } {
+        while R::uptime() < began + if mst.is_handicapped() { URGENT_EXCHANGE } else { MAX_WAIT } {
             R::sleep(LAST_RETRY).await;
         }
     };
