@@ -12,7 +12,7 @@ use super::directory::CHECKPOINTS;
 use super::health::Damage;
 use crate::aside;
 use crate::composite::damaged_replica::{DamagedLog, DamagedReplica};
-use crate::composite::{CompositeStorage, LOG, LogBackend, ShardStorage, SnapshotBackend, shard};
+use crate::composite::{CompositeStorage, LOG, LogBackend, ShardStorage, SnapshotBackend};
 use crate::data::{Direction, Keyspace};
 use crate::disk::OpenMode;
 use crate::log::GroupId;
@@ -121,13 +121,6 @@ impl CompositeStorage {
             aside::move_aside(&self.dir, path)?;
         }
         self.remove_shard(group, replica)
-    }
-
-    fn check_closed(&self, group: GroupId, replica: u64) -> Result<()> {
-        match self.shards().get(&(group, replica)).is_some_and(shard::Open::is_held) {
-            true => Err(Error::Locked { path: self.shard_dir(group, replica) }),
-            false => Ok(()),
-        }
     }
 
     /// Makes the next process verify the replicas whose data layer has failed. A Fjall worker that meets a damaged

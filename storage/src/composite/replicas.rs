@@ -36,12 +36,8 @@ impl CompositeStorage {
         let dir = self.shard_dir(group, replica);
         let (lock, _) = self.locks.of(group, replica);
         let _guard = lock.lock().unpoisoned();
-        let mut shards = self.shards();
-        if shards.get(&(group, replica)).is_some_and(shard::Open::is_held) {
-            return Err(Error::Locked { path: dir });
-        }
-        shards.remove(&(group, replica));
-        drop(shards);
+        self.check_closed(group, replica)?;
+        self.shards().remove(&(group, replica));
         let removed = removal::marked(&dir);
         match self.disk.rename(&dir, &removed) {
             Err(Error::NotFound { .. }) => {}
@@ -50,6 +46,16 @@ impl CompositeStorage {
         removal::finish(&*self.log, group, &removed)?;
         self.meter.faults.forget(group);
         Ok(())
+    }
+
+    /// Fails if a layer of the replica, or a view of its data, is in use.
+    pub(super) fn check_closed(&self, group: GroupId, replica: u64) -> Result<()> {
+        let path = self.shard_dir(group, replica);
+        let is_held = self.shards().get(&(group, replica)).is_some_and(shard::Open::is_held);
+        match is_held || self.engine.as_ref().is_some_and(|engine| engine.is_in_use(&path)) {
+            true => Err(Error::Locked { path }),
+            false => Ok(()),
+        }
     }
 
     /// Returns the replicas that have files on disk, whether open or not. Blocks on disk I/O.

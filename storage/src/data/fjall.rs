@@ -32,6 +32,7 @@ mod maintenance;
 mod pointer;
 mod policy;
 mod restore;
+mod retired;
 pub(crate) mod salvage;
 mod shared_space;
 mod store;

@@ -167,7 +167,10 @@ fn removing_a_replica_deletes_its_log_and_files_and_keeps_other_replicas() {
         snapshot(shard, 1).unwrap();
     }
     assert!(matches!(storage.remove_shard(GROUP, 1), Err(Error::Locked { .. })));
+    let view = shard.data().view();
     drop(shard);
+    assert!(matches!(storage.remove_shard(GROUP, 1), Err(Error::Locked { .. })));
+    drop(view);
     storage.remove_shard(GROUP, 1).unwrap();
     storage.remove_shard(GROUP, 1).unwrap();
     assert!(!dir.path().join("shards/7-1").exists());

@@ -132,6 +132,25 @@ fn an_installed_generation_survives_a_restart_and_the_old_one_is_removed_with_it
 }
 
 #[test]
+fn the_view_of_a_closed_store_removes_nothing_of_a_later_store_in_its_directory() {
+    let (parent, first) = (tempfile::tempdir().unwrap(), engine());
+    let dir = parent.path().join("data");
+    let store = first.open(&dir).unwrap();
+    let view = store.view();
+    let mut import = store.import().unwrap();
+    import.read(&mut &stream_of("k", "replaced")[..]).unwrap();
+    import.finish().unwrap();
+    drop(store);
+    std::fs::remove_dir_all(&dir).unwrap();
+
+    put(&first.open(&dir).unwrap(), "k", "later");
+    drop(view);
+    // An engine completes its removals before it stops.
+    drop(Arc::into_inner(first).unwrap());
+    assert_eq!(get(&engine().open(&dir).unwrap(), "k").as_deref(), Some("later"));
+}
+
+#[test]
 fn a_crash_at_any_step_of_an_import_leaves_the_old_data_or_the_new() {
     let dir = tempfile::tempdir().unwrap();
     let live = dir.path().join("live");

@@ -1,7 +1,7 @@
 //! Resources shared by the stores of a node: the block cache, the write buffers and their thread, and the
 //! shared workers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
@@ -42,7 +42,8 @@ pub struct FjallEngine {
     pub(super) space: Arc<SharedSpace>,
     /// Checkpoints held open by a view. A directory can only be opened once at a time.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
-
+    /// The databases of the stores, which a view keeps open after its store has closed.
+    databases: Mutex<BTreeMap<PathBuf, Weak<Database>>>,
     shared_workers: Workers,
     /// Template captured from the first new database.
     empty: OnceLock<EmptyDatabase>,
@@ -75,7 +76,7 @@ impl FjallEngine {
             buffers,
             space,
             checkpoints: Mutex::default(),
-
+            databases: Mutex::default(),
             shared_workers,
             empty: OnceLock::new(),
             thread: Some(thread),
@@ -147,7 +148,19 @@ impl FjallEngine {
     pub(super) fn database(&self, path: &Path) -> Result<Arc<Database>> {
         version_files::repair_pointers(path)?;
         journal::cut_tail(path)?;
-        Database::open(path, &self.cache, &self.space, &self.shared_workers)
+        let database = Database::open(path, &self.cache, &self.space, &self.shared_workers)?;
+        let mut open = self.databases.lock().unpoisoned();
+        open.retain(|_, database| database.strong_count() > 0);
+        open.insert(path.to_owned(), Arc::downgrade(&database));
+        Ok(database)
+    }
+
+    /// Returns whether a store or a view has a database open below this directory. The directory must not be reused
+    /// until then, because a view removes the replaced files that it has kept by their paths.
+    pub(crate) fn is_in_use(&self, dir: &Path) -> bool {
+        let open = self.databases.lock().unpoisoned();
+        let mut below = open.range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
+        below.any(|(_, database)| database.strong_count() > 0)
     }
 
     /// Makes a database ready to serve a store.

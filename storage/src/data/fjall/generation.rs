@@ -2,14 +2,14 @@
 //! once it has been replaced and its last view is dropped.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::buffer::{Published, State};
 use super::database::{Database, Workers};
 use super::inbox::Inbox;
 use super::maintenance::Maintenance;
 use super::policy::tiers::MERGE_RUNS;
+use super::retired::Retired;
 use super::workarounds::shared_workers::Member;
 use super::write_behind::WriteBehind;
 use crate::{Error, Result};
@@ -32,7 +32,8 @@ pub(super) struct Generation {
 /// The directory of a generation.
 struct Directory {
     path: PathBuf,
-    retired: AtomicBool,
+    /// Set once the generation is replaced.
+    retired: OnceLock<Arc<Retired>>,
     /// Receives the request to remove the directory.
     inbox: Arc<Inbox>,
 }
@@ -53,7 +54,7 @@ impl Generation {
         inbox: Arc<Inbox>,
         workers: &Workers,
     ) -> Result<Arc<Self>> {
-        let directory = Directory { path: db.path().to_owned(), retired: AtomicBool::new(false), inbox };
+        let directory = Directory { path: db.path().to_owned(), retired: OnceLock::new(), inbox };
         let published = Published::new(db.trees())?;
         published.get().values.remove_unlisted(db.path())?;
         let writes = Arc::new(WriteBehind::new(db.clone(), published.clone())?);
@@ -129,9 +130,9 @@ impl Generation {
     }
 
     /// Schedules the directory for removal when the last reference is dropped.
-    pub(super) fn retire(&self) {
+    pub(super) fn retire(&self, retired: &Arc<Retired>) {
         self.maintenance.stop();
-        self.directory.retired.store(true, Ordering::Release);
+        self.directory.retired.get_or_init(|| retired.clone());
     }
 }
 
@@ -143,8 +144,9 @@ impl Drop for Generation {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        if self.retired.load(Ordering::Acquire) {
-            self.inbox.remove(std::mem::take(&mut self.path));
+        if let Some(retired) = self.retired.take() {
+            retired.add(std::mem::take(&mut self.path));
+            self.inbox.remove(retired);
         }
     }
 }

@@ -86,7 +86,7 @@ impl DataImport for FjallImport {
         self.database = None;
         let replaced = self.store.replace(generation.clone());
         if replaced.is_err() && super::pointer::read(&self.store.dir).ok().flatten() != Some(self.number) {
-            generation.retire();
+            generation.retire(&self.store.retired);
         }
         replaced
     }

@@ -1,9 +1,9 @@
 //! Requests to the write-buffer thread.
 
-use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::retired::Retired;
 use crate::unpoisoned::Unpoisoned;
 
 #[derive(Debug, Default)]
@@ -17,8 +17,8 @@ pub(super) struct Calls {
     pub(super) stop: bool,
     /// Request to measure all memtables now.
     pub(super) poll: bool,
-    /// Directories to be removed.
-    pub(super) removals: Vec<PathBuf>,
+    /// The stores that have directories to be removed.
+    pub(super) removals: Vec<Arc<Retired>>,
 }
 
 impl Inbox {
@@ -40,9 +40,9 @@ impl Inbox {
         self.wake();
     }
 
-    /// Requests the removal of a directory.
-    pub(super) fn remove(&self, path: PathBuf) {
-        self.lock().removals.push(path);
+    /// Requests the removal of the unused directories of a store.
+    pub(super) fn remove(&self, retired: Arc<Retired>) {
+        self.lock().removals.push(retired);
         self.wake();
     }
 

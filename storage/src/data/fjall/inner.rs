@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::engine::FjallEngine;
 use super::generation::Generation;
+use super::retired::Retired;
 use super::{pointer, values};
 
 use crate::data::statistics::Operations;
@@ -30,6 +31,7 @@ pub(super) struct Inner {
     pub(super) written_rows: AtomicU64,
     pub(super) poison: OnceLock<String>,
     pub(super) next_generation: AtomicU64,
+    pub(super) retired: Arc<Retired>,
 }
 
 impl Inner {
@@ -80,7 +82,7 @@ impl Inner {
         self.engine.buffers.register(&next);
         *self.serving.write().unpoisoned() = Some(next);
         self.engine.buffers.deregister(&old);
-        old.retire();
+        old.retire(&self.retired);
         writer.forget();
         self.operations.installs.add(1);
         Ok(())
@@ -91,6 +93,7 @@ impl Inner {
         let taken = self.serving.write().unpoisoned().take();
         let Some(generation) = taken else { return Ok(()) };
         generation.maintenance().stop();
+        self.retired.close();
         let open_stores = self.engine.buffers.deregister(&generation);
         if self.poison.get().is_some() {
             // After a failed write or sync, data may be in memory but not on disk. Do not record a clean

@@ -32,7 +32,7 @@ pub(super) fn install(store: &Inner, checkpoint: &Path) -> Result<CheckpointMani
     };
     let replaced = store.replace(generation.clone());
     if replaced.is_err() && pointer::read(&store.dir).ok().flatten() != Some(number) {
-        generation.retire();
+        generation.retire(&store.retired);
     }
     replaced.map(|()| manifest)
 }

@@ -75,7 +75,7 @@ impl FjallData {
         let generation = self.inner.serving.write().unpoisoned().take();
         if let Some(generation) = generation {
             self.inner.engine.buffers.deregister(&generation);
-            generation.retire();
+            generation.retire(&self.inner.retired);
         }
     }
 
@@ -133,6 +133,7 @@ impl FjallData {
             written_rows: AtomicU64::new(0),
             poison: OnceLock::new(),
             next_generation: AtomicU64::new(number + 1),
+            retired: Arc::default(),
         };
         Ok(Arc::new(FjallData { inner: Arc::new(inner) }))
     }

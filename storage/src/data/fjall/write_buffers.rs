@@ -15,7 +15,6 @@ use super::inbox::{Calls, Inbox};
 use super::shared_space::{SharedSpace, Stores};
 use super::write_behind::IDLE_REPLAY_BYTES;
 use crate::data::Keyspace;
-use crate::disk::dirs::remove_dir;
 use crate::unpoisoned::Unpoisoned;
 
 /// Smaller buffers are not flushed to meet the budget, as that would create too many tables, unless there
@@ -148,11 +147,7 @@ impl WriteBuffers {
                 false => Duration::from_secs(1),
             };
             let Calls { stop, removals, .. } = self.inbox.take(pause);
-            for path in removals {
-                if let Err(error) = remove_dir(&path) {
-                    tracing::warn!(%error, "failed to remove a replaced generation; it stays until the next start");
-                }
-            }
+            removals.iter().for_each(|retired| retired.remove_unused());
             if stop {
                 self.polled.notify_all();
                 return;
