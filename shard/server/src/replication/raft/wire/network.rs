@@ -48,8 +48,10 @@ const ROUND: Duration = Duration::from_millis(25);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a follower is polled for its snapshot progress.
 const INSTALL_POLL: Duration = Duration::from_millis(100);
-/// Minimum interval between warnings about the snapshot for one follower. openraft retries several times a second.
+/// Minimum interval between equal warnings about the snapshot for one follower. openraft retries several times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum number of different warnings in that interval.
+const WARNED_CAUSES: usize = 8;
 
 /// Creates the RPC clients of a replica.
 pub(crate) struct Network<R: Runtime> {
@@ -76,7 +78,7 @@ impl<R: Runtime> Network<R> {
             window_bytes: self.window_bytes,
             liveness: self.liveness.clone(),
             streams: self.streams.clone(),
-            warned: None,
+            warned: Vec::new(),
         }
     }
 }
@@ -106,8 +108,8 @@ pub(crate) struct Peer<R: Runtime> {
     committed: Committed,
     liveness: Arc<Liveness<R>>,
     streams: Arc<AtomicU64>,
-    /// When a failure to send a snapshot was last logged.
-    warned: Option<R::Instant>,
+    /// The logged failures to send a snapshot, without their figures.
+    warned: Vec<(String, R::Instant)>,
 }
 
 type Answer = BoxFuture<'static, odgm_transport::Result<Bytes>>;
@@ -297,9 +299,8 @@ impl<R: Runtime> NetSnapshot<Types<R>> for Peer<R> {
         // openraft does not log these errors. An absent node is reported elsewhere.
         if let Err(error) = &sent
             && self.router.links().peers().contains_key(&self.to)
-            && self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL)
+            && self.note_failure(&error.to_string())
         {
-            self.warned = Some(R::Instant::now());
             let (group, follower) = (self.group, NodeId(self.to.0));
             tracing::warn!(%group, %follower, %error, "failed to send a snapshot; retrying");
         }
@@ -308,6 +309,16 @@ impl<R: Runtime> NetSnapshot<Types<R>> for Peer<R> {
 }
 
 impl<R: Runtime> Peer<R> {
+    /// Returns whether to log a failure to send a snapshot.
+    fn note_failure(&mut self, error: &str) -> bool {
+        let cause = error.replace(|it: char| it.is_ascii_digit() || it == '.', "");
+        self.warned.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
+        let is_new =
+            self.warned.len() < WARNED_CAUSES && self.warned.iter().all(|(known, _)| *known != cause);
+        self.warned.extend(is_new.then(|| (cause, R::Instant::now())));
+        is_new
+    }
+
     /// Offers a snapshot until the follower has installed it. Fails if there is no progress for `idle`.
     async fn offer(
         &self,
