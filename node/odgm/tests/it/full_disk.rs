@@ -235,6 +235,34 @@ async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_de
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_is_out_of_disk_space_takes_no_backlog_from_a_new_leader_even_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
+    let (mut nodes, client) = overfilled("raft", &disk, 1).await;
+    let transfer = || nodes[0].run(&["shard", "transfer", "default/0", "--to", "odgm-1"]).status.success();
+    until("the second node leads", || transfer() && revision(&nodes[2], "default") == Some(1));
+    let health = || nodes[2].status().unwrap()["health"]["disk"].clone();
+    let free = rustix::fs::statvfs(disk.data()).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    until("the third node is low on space", || health()["read_only"] == true);
+    let last_entry = |node: &Node| node.shard("default").unwrap()["log"]["last"].as_u64().unwrap();
+    let before = last_entry(&nodes[2]);
+    for number in 1..=8 {
+        put(&client, &collection("default"), number).await.unwrap();
+    }
+    until("the third node is behind", || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind"));
+
+    nodes[1].kill();
+    nodes[2].kill();
+    nodes[2].launch();
+    until("the third node refuses again", || nodes[2].fetch("/status").contains("no disk space to catch up"));
+    // The start has removed the ballast, which makes space for a value or two.
+    assert!(last_entry(&nodes[2]) <= before + 3);
+    std::fs::remove_file(disk.data().join("filler")).unwrap();
+    put(&client, &collection("default"), 9).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_replica_that_is_out_of_disk_space_applies_deletes_and_then_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };

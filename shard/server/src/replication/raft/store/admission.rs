@@ -25,8 +25,8 @@ pub(crate) struct Admission<R: Runtime> {
     group: GroupId,
     /// The sender and number of the last rejected stream. Its later appends would leave a gap in the log.
     refused: Option<(u64, u64)>,
-    /// The highest commit index that any leader has sent. openraft's leader sends an old one, or none, until it has
-    /// committed an entry itself.
+    /// The highest commit index that a leader has sent after committing an entry itself. Until then, openraft's leader
+    /// sends an old one, or none.
     committed: Option<u64>,
 }
 
@@ -42,7 +42,9 @@ impl<R: Runtime> Admission<R> {
 
     /// Returns whether to accept an append from the stream with this sender and number.
     pub(crate) fn admits(&mut self, stream: (u64, u64), append: &AppendEntriesRequest<Types<R>>) -> bool {
-        self.committed = self.committed.max(append.leader_commit.map(|commit| commit.index));
+        let commit =
+            append.leader_commit.filter(|commit| position(commit).term == append.vote.leader_id.term);
+        self.committed = self.committed.max(commit.map(|commit| commit.index));
         if self.refused == Some(stream) {
             return false;
         }
@@ -71,7 +73,12 @@ impl<R: Runtime> Admission<R> {
             return false;
         }
         let Some(first) = append.entries.iter().find(|entry| may_add(entry)) else { return false };
-        self.committed >= Some(first.log_id.index) || self.is_spare()
+        let is_backlog = match self.committed {
+            Some(committed) => committed >= first.log_id.index,
+            // After a restart, the entries of earlier terms may all be committed. They are taken only if they are few.
+            None => append.entries.iter().all(|it| position(&it.log_id).term < append.vote.leader_id.term),
+        };
+        is_backlog || self.is_spare()
     }
 
     /// Returns whether the group can commit without this replica and without others that are low on disk
