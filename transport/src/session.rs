@@ -357,6 +357,12 @@ pub trait Session: Send + Sync + Debug {
         Vec::new()
     }
 
+    /// Returns those of the [clients](Session::clients) that reach another node only by a connection of their own: the
+    /// peers and routers of a session in `peer` mode.
+    fn unrouted_clients(&self) -> Vec<ConnectedClient> {
+        Vec::new()
+    }
+
     /// Closes the session and everything declared on it.
     fn close(&self) -> Result<()>;
 }

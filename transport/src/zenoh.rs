@@ -85,7 +85,7 @@ pub struct ZenohSession {
     calls: Arc<()>,
     large: LargeSamples,
     links: Arc<TransportGuard>,
-    is_client: bool,
+    mode: Mode,
     has_login: bool,
     tunnels: Arc<Tunnels>,
     /// The socket through which a gateway reaches this session.
@@ -227,7 +227,7 @@ impl ZenohSession {
             large: LargeSamples::new(),
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
-            is_client: options.mode == Mode::Client,
+            mode: options.mode,
             has_login: options.mode == Mode::Client
                 && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
@@ -607,7 +607,7 @@ impl Session for ZenohSession {
     }
 
     fn is_client(&self) -> bool {
-        self.is_client
+        self.mode == Mode::Client
     }
 
     fn connections(&self) -> usize {
@@ -621,6 +621,12 @@ impl Session for ZenohSession {
 
     fn clients(&self) -> Vec<ConnectedClient> {
         connected::clients(&self.links, self.tunnels.origins())
+    }
+
+    fn unrouted_clients(&self) -> Vec<ConnectedClient> {
+        let mut clients = if self.mode == Mode::Peer { self.clients() } else { Vec::new() };
+        clients.retain(|client| client.mode != Mode::Client);
+        clients
     }
 
     fn close(&self) -> Result<()> {

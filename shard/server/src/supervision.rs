@@ -11,6 +11,7 @@ mod host;
 mod incomplete;
 mod messages;
 mod probe;
+mod reach;
 mod reconfigure;
 mod repair;
 mod restore;

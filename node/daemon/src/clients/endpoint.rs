@@ -434,6 +434,13 @@ impl Session for ClientEndpoint {
         }
     }
 
+    fn unrouted_clients(&self) -> Vec<ConnectedClient> {
+        match self.listener() {
+            Listener::Open(session) => session.unrouted_clients(),
+            Listener::Replacing | Listener::Left | Listener::Closed => Vec::new(),
+        }
+    }
+
     fn close(&self) -> Result<()> {
         let refusing = self.refusing.lock().unpoisoned().take();
         refusing.map_or_else(|| self.finish(Listener::Closed), RefusingSession::close)

@@ -196,6 +196,28 @@ async fn a_transfer_names_the_peer_that_it_could_not_wait_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_prefers_a_target_that_its_peers_reach_and_names_those_that_do_not() {
+    const WARNING: &str = "these peers are not connected to";
+    for distance in [1, 2] {
+        let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+        let leader = cluster.await_serving("default");
+        let (reached, unreached) = ((leader + distance) % 3, (leader + 2 * distance) % 3);
+        let links = [leader, reached].map(|node| TcpProxy::to(cluster[node].endpoint()));
+        let (peer, stop) = (connect_through(&links, &[]).await, Arc::new(AtomicBool::new(false)));
+        let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
+        assert_eq!(cluster[leader].terminate(), Some(0));
+        stop.store(true, Ordering::Relaxed);
+        let published = publishing.await.unwrap();
+        let revision = || cluster[reached].shard("default").unwrap()["revision"].as_u64().unwrap();
+        odgm_harness::until("all puts are applied", || revision() == published);
+        assert!(!cluster[leader].log().contains(WARNING));
+
+        cluster[reached].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{unreached}")]);
+        assert!(cluster[reached].log().contains(WARNING));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_target_that_stops_during_a_transfer_hands_the_partition_on() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let leader = cluster.await_serving("default");

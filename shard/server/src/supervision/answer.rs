@@ -10,6 +10,7 @@ use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Source};
 use super::messages::{LogEnd, Message, Reply, Request};
+use super::reach::unrouted_clients;
 use super::round_trips::{probe_cluster, probe_routers};
 use super::supervisor::Supervisor;
 use super::transfer::STOPPING;
@@ -38,6 +39,10 @@ impl<R: Runtime> Supervisor<R> {
                 if let Some(session) = self.host.client_session() {
                     probe_routers::<R>(session, &shard).await;
                 }
+            }
+            Message::Peers => {
+                let peers = unrouted_clients::<R>(self.host.client_session()?).await;
+                return Some(Reply::Peers(peers.into_iter().map(|peer| peer.id).collect()));
             }
             Message::Successor { group } => {
                 self.host.mst(group).filter(|_| !self.condition(group).needs_source())?;

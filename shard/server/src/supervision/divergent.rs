@@ -12,6 +12,7 @@ use odgm_shard_protocol::object::GroupId;
 use odgm_transport::link::{Links, PeerId, RpcError};
 
 use super::messages::Message;
+use super::reach::Unconnected;
 use super::round_trips::await_requests;
 use super::supervisor::Supervisor;
 use crate::cluster::ReplicaRecord;
@@ -153,6 +154,7 @@ async fn pass_partition<R: Runtime>(
         }
     };
     R::select2(mst.exchange_with(successor), impatient).await;
+    let unconnected = Unconnected::to(peer, object, links).await;
 
     let departure = object.depart().filter(|_| mst.successor() == Some(successor))?;
     links.ask(peer, &Message::StandBy { group, term: departure.term }).await.ok()?;
@@ -160,6 +162,7 @@ async fn pass_partition<R: Runtime>(
     // Closing is final, so a successor that has failed meanwhile must not cause it.
     links.ask(peer, &Message::Ping).await.ok()?;
     let served = departure.try_close().await?;
+    unconnected.warn(&object.name());
     // The successor writes the captured samples that it has not seen stored, so it must have all writes first.
     mst.stop_writing();
     departure.flush().await;

@@ -33,6 +33,8 @@ pub(super) enum Message {
     Ping,
     /// Requests a reply after a round trip to the receiver's peers and routers, for the transfer of a shard.
     Probe { shard: String },
+    /// Requests the zenoh ids of the receiver's peers and routers.
+    Peers,
     /// Asks whether the receiver's divergent replica is ready to succeed the sender.
     Successor { group: GroupId },
     /// Makes the receiver's replica declare its keys and hold requests, to succeed the leader of `term`.
@@ -55,6 +57,7 @@ pub(super) enum Message {
 pub(super) enum Reply {
     Done,
     Refused(String),
+    Peers(Vec<String>),
     Log(LogEnd),
     Source(Source),
     Exporting,
@@ -97,6 +100,7 @@ impl Rpc for Message {
     fn delivery(&self, _: usize) -> (Class, Duration) {
         let timeout = match self {
             Message::Ping => Duration::from_secs(1),
+            Message::Peers => Duration::from_millis(500),
             Message::Probe { .. } => PROBE_TIMEOUT + Duration::from_millis(200),
             _ => Duration::from_secs(2),
         };

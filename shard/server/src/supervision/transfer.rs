@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
 use super::messages::Message;
+use super::reach::Unconnected;
 use super::round_trips::await_requests;
 use crate::cluster::ReplicaRecord;
 use crate::planted::{Bug, planted};
@@ -70,11 +71,18 @@ async fn find_successor<R: Runtime>(
         }
         let mut ready = successors(raft);
         ready.retain(|ready| candidates.contains(&ready.replica));
-        for successor in ready {
+        let with_reach =
+            async |it: ReplicaRecord| (it, Unconnected::to(PeerId(it.node.0), object, links).await);
+        let mut ready = join_all(ready.into_iter().map(with_reach)).await;
+        ready.sort_by_key(|(_, unconnected)| unconnected.count());
+        for (successor, unconnected) in ready {
             let Some(departure) = object.depart() else { break };
             match links.ask(PeerId(successor.node.0), &Message::StandBy { group, term: departure.term }).await
             {
-                Ok(_) => return hand_over(raft, object, departure, successor).await,
+                Ok(_) => {
+                    unconnected.warn(&object.name());
+                    return hand_over(raft, object, departure, successor).await;
+                }
                 // With a node of an earlier version, requests fail as they do during an election.
                 Err(RpcError::Unsupported) => return raft.transfer_leader_to_any(&[successor.replica]).await,
                 Err(RpcError::Rejected(reason)) if reason == STOPPING => {
