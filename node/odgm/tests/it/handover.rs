@@ -218,6 +218,28 @@ async fn a_stopping_node_prefers_a_target_that_its_peers_reach_and_names_those_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_waits_until_its_peers_reach_a_node_that_has_just_returned() {
+    let settings =
+        vec!["collections=[{name: default, partitions: 1, replicas: 2, replication: mst}]".to_owned()];
+    let mut cluster = Cluster::start(&Setup { settings, ..Setup::default() });
+    let first = cluster.await_serving("default");
+    let second = (0..3).find(|node| *node != first && cluster[*node].shard("default").is_some()).unwrap();
+    let links = Vec::from_iter(cluster.endpoints().iter().map(|endpoint| TcpProxy::to(endpoint)));
+    let peer =
+        connect_through(&links, &[("connect/retry", "{period_init_ms: 3000, period_max_ms: 3000}")]).await;
+    let stop = Arc::new(AtomicBool::new(false));
+    let publishing = tokio::spawn(publish(peer.clone(), stop.clone()));
+    assert_eq!(cluster[first].terminate(), Some(0));
+    cluster[first].restart();
+    assert_eq!(cluster[second].terminate(), Some(0));
+
+    stop.store(true, Ordering::Relaxed);
+    let published = publishing.await.unwrap();
+    let count = || cluster[first].done(&["list", "default", "--count"]).trim().parse();
+    odgm_harness::until("all puts are stored", || count() == Ok(published));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_target_that_stops_during_a_transfer_hands_the_partition_on() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let leader = cluster.await_serving("default");

@@ -1,6 +1,7 @@
 //! Collections with `storage: memory`, beside others on disk.
 
-use odgm_harness::{Cluster, Node, Setup};
+use odgm_harness::{Cluster, Node, Setup, until};
+use odgm_transport::tcp_proxy::TcpProxy;
 
 const KINDS: [&str; 4] = ["raft", "mst", "eventual", "none"];
 
@@ -55,6 +56,39 @@ fn a_rolling_restart_keeps_the_objects_of_replicated_kinds() {
             assert_eq!(cluster[node].done(&["get", &format!("{kind}/robot")]), "here");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_completes_a_slow_copy_to_a_replica_that_started_without_it() {
+    let collection = "{name: default, partitions: 1, replicas: 2, replication: mst, storage: memory}";
+    let mut cluster = Cluster::prepare(&Setup {
+        settings: vec![format!("collections=[{collection}]")],
+        ..Setup::default()
+    });
+    let links = Vec::from_iter(cluster.iter().map(|node| TcpProxy::to(node.cluster.endpoint())));
+    for node in 0..3 {
+        let [one, other] = [1, 2].map(|step| links[(node + step) % 3].endpoint());
+        cluster[node].set(&format!("cluster.peers=[{one}, {other}]"));
+    }
+    cluster.restart();
+    let empty = cluster.await_serving("default");
+    let full = (0..3).find(|node| *node != empty && cluster[*node].shard("default").is_some()).unwrap();
+    let things = cluster.client(empty).await.collection("default").unwrap();
+    for number in 0..64 {
+        let noise = Vec::from_iter((0..4096).flat_map(|_| uuid::Uuid::new_v4().into_bytes()));
+        things.put(&format!("o{number}"), noise).await.unwrap();
+    }
+    assert_eq!(cluster[empty].terminate(), Some(0));
+    cluster[full].freeze();
+    cluster[empty].restart();
+    assert!(cluster[empty].log().contains("this in-memory replica may lack objects"));
+
+    links.iter().flat_map(|link| [link.there(), link.back()]).for_each(|way| way.limit(1 << 20));
+    cluster[full].thaw();
+    let items = |node: &Node| node.shard("default").and_then(|shard| shard["digest"]["items"].as_u64());
+    until("the copy begins", || items(&cluster[empty]) > Some(0));
+    assert_eq!(cluster[full].terminate(), Some(0));
+    assert_eq!(cluster[empty].done(&["list", "default", "--count"]), "64");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use odgm_transport::timer::BoxFuture;
 
 use super::condition::{Condition, Source};
 use super::messages::{LogEnd, Message, Reply, Request};
-use super::reach::unrouted_clients;
+use super::reach::{SETTLED, unrouted_clients};
 use super::round_trips::{probe_cluster, probe_routers};
 use super::supervisor::Supervisor;
 use super::transfer::STOPPING;
@@ -42,7 +42,8 @@ impl<R: Runtime> Supervisor<R> {
             }
             Message::Peers => {
                 let peers = unrouted_clients::<R>(self.host.client_session()?).await;
-                return Some(Reply::Peers(peers.into_iter().map(|peer| peer.id).collect()));
+                let ids = peers.into_iter().map(|peer| peer.id).collect();
+                return Some(Reply::Peers { ids, expects_more: R::uptime() < self.started + SETTLED });
             }
             Message::Successor { group } => {
                 self.host.mst(group).filter(|_| !self.condition(group).needs_source())?;

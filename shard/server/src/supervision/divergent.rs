@@ -10,9 +10,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use odgm_shard_protocol::object::GroupId;
 use odgm_transport::link::{Links, PeerId, RpcError};
+use odgm_transport::timer::BoxFuture;
 
 use super::messages::Message;
-use super::reach::Unconnected;
+use super::reach::{SETTLED, Unconnected};
 use super::round_trips::await_requests;
 use super::supervisor::Supervisor;
 use crate::cluster::ReplicaRecord;
@@ -31,9 +32,9 @@ const NOT_NEXT: &str = "the target is not ready to serve";
 const MAX_WAIT: Duration = Duration::from_secs(20);
 /// The time to catch up if this node is stopping, drained or low on disk space.
 const URGENT_EXCHANGE: Duration = Duration::from_millis(500);
-/// How long a successor must have been ready otherwise. A zenoh peer reaches it only over a connection of its own, which it
-/// retries every 4 s at most by default.
-const SETTLED: Duration = Duration::from_secs(6);
+/// How long a stopping node compares a replica with another, if its data is on disk and if it is in memory.
+const LAST_EXCHANGE: Duration = Duration::from_secs(3);
+const LAST_EXCHANGE_IN_MEMORY: Duration = Duration::from_secs(20);
 /// The intervals at which a successor is asked again.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LAST_RETRY: Duration = Duration::from_millis(200);
@@ -51,15 +52,47 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// Gives the nodes that stay the writes of `mst` and `eventual` partitions that they lack. A replica in memory would
-    /// take these with it.
-    pub async fn exchange_with_remaining(&self) {
-        let statuses = self.mst_router.liveness.statuses();
-        let is_leaving = |node| statuses.valid().any(|(id, status)| id == node && status.leaving);
-        let replicas =
-            Vec::from_iter(self.host.running().into_iter().filter_map(|group| self.host.mst(group)));
-        let pairs = replicas.iter().flat_map(|mst| mst.others().into_iter().map(move |other| (mst, other)));
-        let pairs = pairs.filter(|(_, other)| self.mst_router.sees(other.node) && !is_leaving(other.node));
-        join_all(pairs.map(|(mst, other)| mst.exchange_with(other))).await;
+    /// take these with it. Warns of the partitions for which that fails.
+    pub fn exchange_with_remaining(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let late = join_all(self.host.running().into_iter().map(|group| self.exchange_last(group))).await;
+            let names = |in_memory| {
+                let late = late.iter().flatten().filter(|(is_volatile, _)| *is_volatile == in_memory);
+                Some(Vec::from_iter(late.map(|(_, name)| name.as_str())).join(" "))
+                    .filter(|it| !it.is_empty())
+            };
+            if let Some(shards) = names(false) {
+                tracing::warn!(shards, "another replica may lack writes until this node returns");
+            }
+            if let Some(shards) = names(true) {
+                tracing::warn!(
+                    shards,
+                    "another replica may lack objects in memory, which are lost if no other has them"
+                );
+            }
+        })
+    }
+
+    /// If it takes too long, returns whether the replica is in memory, and its name.
+    async fn exchange_last(&self, group: GroupId) -> Option<(bool, String)> {
+        let mst = self.host.mst(group)?;
+        let limit = if mst.is_volatile() { LAST_EXCHANGE_IN_MEMORY } else { LAST_EXCHANGE };
+        let exchanges =
+            Vec::from_iter(mst.others().into_iter().map(|other| self.exchange_if_staying(&mst, other)));
+        R::timeout(limit, join_all(exchanges)).await.err()?;
+        Some((mst.is_volatile(), self.host.object(group)?.name()))
+    }
+
+    async fn exchange_if_staying(&self, mst: &MstShard<R>, other: ReplicaRecord) {
+        let is_leaving = || {
+            self.mst_router.liveness.statuses().valid().any(|(id, status)| id == other.node && status.leaving)
+        };
+        while self.mst_router.sees(other.node) && !is_leaving() {
+            if mst.exchange_with(other).await || !mst.is_volatile() {
+                return;
+            }
+            R::sleep(LAST_RETRY).await;
+        }
     }
 
     /// Reports the partitions that this node holds, and hands over those with a successor. Never completes.
@@ -154,7 +187,7 @@ async fn pass_partition<R: Runtime>(
         }
     };
     R::select2(mst.exchange_with(successor), impatient).await;
-    let unconnected = Unconnected::to(peer, object, links).await;
+    let unconnected = Unconnected::to::<R>(peer, object.session(), links).await;
 
     let departure = object.depart().filter(|_| mst.successor() == Some(successor))?;
     links.ask(peer, &Message::StandBy { group, term: departure.term }).await.ok()?;

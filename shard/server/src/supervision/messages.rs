@@ -57,7 +57,7 @@ pub(super) enum Message {
 pub(super) enum Reply {
     Done,
     Refused(String),
-    Peers(Vec<String>),
+    Peers { ids: Vec<String>, expects_more: bool },
     Log(LogEnd),
     Source(Source),
     Exporting,

@@ -71,8 +71,9 @@ async fn find_successor<R: Runtime>(
         }
         let mut ready = successors(raft);
         ready.retain(|ready| candidates.contains(&ready.replica));
-        let with_reach =
-            async |it: ReplicaRecord| (it, Unconnected::to(PeerId(it.node.0), object, links).await);
+        let with_reach = async |it: ReplicaRecord| {
+            (it, Unconnected::to::<R>(PeerId(it.node.0), object.session(), links).await)
+        };
         let mut ready = join_all(ready.into_iter().map(with_reach)).await;
         ready.sort_by_key(|(_, unconnected)| unconnected.count());
         for (successor, unconnected) in ready {

@@ -188,12 +188,18 @@ impl<R: Runtime> MstShard<R> {
         matches!(self.context.tenure.lock().unpoisoned().server, Server::Other { is_predecessor: true, .. })
     }
 
-    /// Runs one exchange now. The regular ones make up for a failure.
-    pub(crate) async fn exchange_with(&self, other: ReplicaRecord) {
+    /// Runs one exchange now. Returns `false` if it failed and can be repeated, as the regular ones do.
+    pub(crate) async fn exchange_with(&self, other: ReplicaRecord) -> bool {
         match exchanger::exchange_with::<R>(&self.context, other, false).await {
             Err(error) if is_fatal(&error) => self.context.fail(&error),
-            Ok(_) | Err(_) => {}
+            Err(_) => return self.context.has_failed(),
+            Ok(_) => {}
         }
+        true
+    }
+
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.context.is_volatile.load(Ordering::Relaxed)
     }
 
     /// Waits until another replica has processed the writes that were sent to it, or for a second.
