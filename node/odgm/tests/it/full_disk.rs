@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use odgm_harness::{
@@ -260,6 +260,29 @@ async fn a_follower_that_is_out_of_disk_space_takes_no_backlog_from_a_new_leader
     assert!(last_entry(&nodes[2]) <= before + 3);
     std::fs::remove_file(disk.data().join("filler")).unwrap();
     put(&client, &collection("default"), 9).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_follower_that_is_low_on_disk_space_takes_the_values_that_only_it_can_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else { return };
+    let settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    let mut nodes = Cluster::prepare(&Setup { nodes: 2, partitions: 1, settings, ..Setup::default() });
+    nodes[1].set(&format!("node.data_dir={}", disk.data().display()));
+    nodes.restart();
+    let transfer = || nodes[0].run(&["shard", "transfer", "default/0", "--to", "odgm-0"]).status.success();
+    until("the first node leads", transfer);
+    let (client, collection) = (nodes[0].client().await, collection("default"));
+    put(&client, &collection, 0).await.unwrap();
+    nodes[1].freeze();
+    let uncommitted = join_all((1..=4).map(|number| put(&client, &collection, number)));
+    assert!(tokio::time::timeout(Duration::from_secs(1), uncommitted).await.is_err());
+    nodes.kill_all();
+
+    let free = rustix::fs::statvfs(disk.data()).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    nodes.iter_mut().for_each(Node::launch);
+    until("a delete is committed", || nodes[0].run(&["delete", "default/o0"]).status.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_transport::link::PeerId;
 use openraft::raft::AppendEntriesRequest;
 use openraft_rt::WatchReceiver;
 
@@ -75,10 +76,20 @@ impl<R: Runtime> Admission<R> {
         let Some(first) = append.entries.iter().find(|entry| may_add(entry)) else { return false };
         let is_backlog = match self.committed {
             Some(committed) => committed >= first.log_id.index,
-            // After a restart, the entries of earlier terms may all be committed. They are taken only if they are few.
-            None => append.entries.iter().all(|it| position(&it.log_id).term < append.vote.leader_id.term),
+            // After a restart, an absent voter may have committed all entries of earlier terms. They are taken only if
+            // they are few.
+            None => {
+                append.entries.iter().all(|it| position(&it.log_id).term < append.vote.leader_id.term)
+                    && self.has_absent_voter()
+            }
         };
         is_backlog || self.is_spare()
+    }
+
+    fn has_absent_voter(&self) -> bool {
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        let mut voters = members.voter_ids().filter_map(|voter| members.membership().get_node(&voter));
+        voters.any(|voter| self.router.links().epoch_of(PeerId(voter.node)).is_none())
     }
 
     /// Returns whether the group can commit without this replica and without others that are low on disk
