@@ -176,6 +176,11 @@ pub trait ShardState: Send + Sync + Debug {
         false
     }
 
+    /// Returns whether this replica, which writes without the others, is about to hand the partition over.
+    fn has_successor(&self) -> bool {
+        false
+    }
+
     /// Returns the timing of the recent log entries, if this kind has a replicated log.
     fn timeline(&self) -> Option<&timeline::Timeline> {
         None

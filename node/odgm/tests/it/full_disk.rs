@@ -302,7 +302,8 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
     let (Some(first), Some(second)) = (mount("first"), mount("second")) else { return };
     let disks = [first, second];
     let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
-    settings.push("collections=[{name: default, partitions: 1, replicas: 2, replication: mst}]".to_owned());
+    let spec = "{name: default, partitions: 1, replicas: 2, replication: mst, capture: [{keys: 'fleet/**'}]}";
+    settings.push(format!("collections=[{spec}]"));
     let mut nodes = Cluster::prepare(&Setup { nodes: 2, settings, ..Setup::default() });
     for (node, disk) in nodes.iter_mut().zip(&disks) {
         node.set(&format!("node.data_dir={}", disk.data().join("data").display()));
@@ -315,8 +316,18 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
 
     let filler = disks[full].data().join("filler");
     let free = rustix::fs::statvfs(disks[full].data()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    let publisher = session(nodes[full].endpoint()).await;
+    let publishing = tokio::spawn(async move {
+        for number in 0_u64.. {
+            publisher.put(format!("fleet/{number}"), "x").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+    until("samples are stored", || nodes[1 - full].shard("default").unwrap()["digest"]["items"] != 0);
     std::fs::write(&filler, vec![1; free as usize - (14 << 20)]).unwrap();
     until("the other node serves", || is_served_by(1 - full));
+    publishing.abort();
+    assert!(nodes[full].fetch("/metrics").contains(r#"collection="default",reason="disk_full"} 0"#));
     put(&nodes[full].client().await, &collection("default"), 0).await.unwrap();
 
     std::fs::remove_file(filler).unwrap();

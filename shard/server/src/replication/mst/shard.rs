@@ -349,6 +349,10 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.context.is_stale(arrived)
     }
 
+    fn has_successor(&self) -> bool {
+        self.successor().is_some()
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { linearizable: false, object_numbers: false, maintained_by: MaintainedBy::EachReplica }
     }

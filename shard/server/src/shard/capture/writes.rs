@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -26,6 +27,8 @@ use crate::state::{Command, Condition, Operation, Outcome, Step, Upkeep};
 const GROUP_SAMPLES: usize = 256;
 /// Size in bytes at which a command takes no further samples.
 const GROUP_BYTES: usize = 256 << 10;
+/// How long a sample that does not fit on the disk waits for a hand-over, after which the successor stores it.
+const AWAIT_SUCCESSOR: Duration = Duration::from_secs(2);
 
 /// What became of the samples of one round.
 #[derive(Debug, Default)]
@@ -59,9 +62,20 @@ impl<R: Runtime> RequestHandler<R> {
         give_up: impl Future<Output = ()>,
     ) -> Written {
         let mut written = Written::default();
-        samples.retain(|Taken { number, step, dropped, .. }| {
+        let can_wait = |reason, arrived: Duration| match reason {
+            DropReason::DiskFull => R::uptime() < arrived + AWAIT_SUCCESSOR && self.state.has_successor(),
+            _ => reason == DropReason::Unavailable,
+        };
+        samples.retain(|Taken { number, step, dropped, arrived, .. }| {
+            if !written.failed.is_empty() {
+                written.failed.push(*number);
+                return false;
+            }
             match self.admit_captured(step).err().or(*dropped) {
                 None => return true,
+                Some(DropReason::DiskFull) if can_wait(DropReason::DiskFull, *arrived) => {
+                    written.failed.push(*number)
+                }
                 Some(DropReason::Standby) => written.drop(*number, DropReason::Standby),
                 Some(reason) => written.rejected.push((*number, reason)),
             }
@@ -97,8 +111,8 @@ impl<R: Runtime> RequestHandler<R> {
                     }
                 }
                 Err(reason) => {
-                    for Taken { number, step, .. } in group.into_iter().rev() {
-                        if reason == DropReason::Unavailable && !stored_later.contains(step.key()) {
+                    for Taken { number, step, arrived, .. } in group.into_iter().rev() {
+                        if can_wait(reason, arrived) && !stored_later.contains(step.key()) {
                             written.failed.push(number);
                         } else if matches!(reason, DropReason::Quota | DropReason::DiskFull) {
                             written.rejected.push((number, reason));
