@@ -13,6 +13,7 @@ mod messages;
 mod probe;
 mod reach;
 mod reconfigure;
+mod refill;
 mod repair;
 mod restore;
 mod round_trips;

@@ -1,4 +1,4 @@
-//! The problems of a node's stored data: damage that no other replica can repair, losses, and a lack of memory.
+//! The problems of a node's stored data: damage that no other replica can repair, losses, and replicas in memory.
 
 use std::collections::BTreeSet;
 
@@ -28,6 +28,15 @@ pub(super) fn problems(node: &NodeSnapshot) -> Vec<Problem> {
     if let Some(shards) = names(node.losses.iter().collect()) {
         let remedy = "`odgm cluster losses` lists the keys. Write or restore them, then add --dismiss.";
         problems.push(Problem::warning(format!("a salvage on {name} has lost data of {shards}"), remedy));
+    }
+    let running = node.replicas.iter().map(|replica| &replica.group);
+    if let Some(shards) =
+        names(running.filter(|it| node.reports.is_refilling(node.node, **it) == Some(true)).collect())
+    {
+        let message =
+            format!("the replicas in memory of {shards} on {name} may lack objects since its restart");
+        problems
+            .push(Problem::warning(message, "Wait for the copy. If a node is absent, start or replace it."));
     }
     if *spilled > 0 {
         let message = format!(

@@ -30,7 +30,8 @@ pub(crate) async fn transfer(
 
 /// Hands over all partitions that this node serves or has agreed to serve, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &Supervisor<CoreRuntime>) {
-    supervisor.await_peers().await;
+    let began = member.now();
+    join(supervisor.await_peers(), supervisor.await_refills()).await;
     let shards = member.shards.all();
     let retired = join_all(shards.iter().map(|(_, running)| running.object.retire()));
     let _ = tokio::time::timeout(LONGEST_TRANSFER, retired).await;
@@ -53,7 +54,7 @@ pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &S
     if tokio::time::timeout(LONGEST_TRANSFER, join(transferred, supervisor.leave())).await.is_err() {
         tracing::info!("timed out waiting for leadership transfers; some groups have no new leader yet");
     }
-    supervisor.exchange_with_remaining().await;
+    supervisor.exchange_with_remaining(member.now() - began).await;
 }
 
 /// Transfers leadership to a responsive, caught-up replica on a node accepted by `may_lead`. Returns whether

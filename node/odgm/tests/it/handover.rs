@@ -4,21 +4,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odgm_harness::{Cluster, DEADLINE, Setup, eventually};
+use futures_util::future::join_all;
+use odgm_harness::{Cluster, DEADLINE, Plane, Setup, Wires, eventually};
 use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::time::timeout;
 use zenoh::Session;
 
 use crate::coordination::waiters;
+use crate::cut::serves;
 use crate::zenoh_client::{self, ask, session};
 
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Sends plain puts to distinct keys until `stop` is set, and returns their number.
 async fn publish(session: Session, stop: Arc<AtomicBool>) -> u64 {
+    publish_as("sample".to_owned(), session, stop).await
+}
+
+async fn publish_as(prefix: String, session: Session, stop: Arc<AtomicBool>) -> u64 {
     let mut sent = 0;
     while !stop.load(Ordering::Relaxed) {
-        session.put(format!("odgm/default/0/sample-{sent}"), "x").await.unwrap();
+        session.put(format!("odgm/default/0/{prefix}-{sent}"), "x").await.unwrap();
         sent += 1;
         tokio::time::sleep(PAUSE).await;
     }
@@ -92,6 +98,47 @@ async fn a_divergent_partition_stores_each_plain_put_once_through_a_restart_and_
         odgm_harness::until("all puts are stored", || shard()["digest"]["items"] == published);
         // A put that ran on two replicas would be two changes.
         assert_eq!(shard()["revision"], published, "{kind}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_plain_put_is_lost_when_a_replica_returns_from_a_pause_or_a_split() {
+    let settings =
+        vec!["collections=[{name: default, partitions: 1, replicas: 3, replication: mst}]".to_owned()];
+    let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
+    let [nodes, clients] =
+        [Plane::Cluster, Plane::Clients].map(|plane| Wires::between(&mut cluster, &[plane]));
+    cluster.restart();
+    let servers = || Vec::from_iter((0..3).filter(|node| serves(&cluster, *node)));
+    let voters = || cluster[0].shard("default").unwrap()["voters"].clone();
+    let first = (0..3).find(|node| voters()[0]["node"] == format!("odgm-{node}")).unwrap();
+    let others = [1, 2].map(|step| (first + step) % 3);
+    let items = |node: usize| cluster[node].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
+
+    for is_pause in [true, false] {
+        odgm_harness::until("the first replica serves", || servers() == [first]);
+        match is_pause {
+            true => cluster[first].freeze(),
+            false => [&nodes, &clients].iter().for_each(|wires| wires.cut_off(&[first])),
+        }
+        odgm_harness::until("another replica serves", || others.iter().any(|node| serves(&cluster, *node)));
+        let (before, stop) = (items(others[0]), Arc::new(AtomicBool::new(false)));
+        let mut publishing = Vec::new();
+        for node in others {
+            let session = session(cluster[node].endpoint()).await;
+            zenoh_client::until(&session, "odgm/default/0/none", |read| read.codes() == ["NOT_FOUND"]).await;
+            publishing.push(tokio::spawn(publish_as(format!("{is_pause}-{node}"), session, stop.clone())));
+        }
+        cluster[first].thaw();
+        nodes.restore();
+        odgm_harness::until("the replicas have met", || items(first) > before);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        clients.restore();
+        odgm_harness::until("the other replica has stopped serving", || servers() == [first]);
+
+        stop.store(true, Ordering::Relaxed);
+        let published: u64 = join_all(publishing).await.into_iter().map(Result::unwrap).sum();
+        odgm_harness::until("all puts are stored", || (0..3).all(|node| items(node) == before + published));
     }
 }
 

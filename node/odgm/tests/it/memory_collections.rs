@@ -58,8 +58,18 @@ fn a_rolling_restart_keeps_the_objects_of_replicated_kinds() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_node_completes_a_slow_copy_to_a_replica_that_started_without_it() {
+const REFILLING: &str = "may lack objects since its restart";
+
+fn is_refilling(node: &Node) -> bool {
+    odgm_harness::stdout(&node.run(&["cluster", "status"])).contains(REFILLING)
+}
+
+fn items(node: &Node) -> Option<u64> {
+    node.shard("default").and_then(|shard| shard["digest"]["items"].as_u64())
+}
+
+/// Returns a cluster in which one replica slowly copies 64 objects, with its node and that of the source.
+async fn slow_copy_to_a_replica_that_started_without_a_source() -> (Cluster, Vec<TcpProxy>, [usize; 2]) {
     let collection = "{name: default, partitions: 1, replicas: 2, replication: mst, storage: memory}";
     let mut cluster = Cluster::prepare(&Setup {
         settings: vec![format!("collections=[{collection}]")],
@@ -82,13 +92,46 @@ async fn a_stopping_node_completes_a_slow_copy_to_a_replica_that_started_without
     cluster[full].freeze();
     cluster[empty].restart();
     assert!(cluster[empty].log().contains("this in-memory replica may lack objects"));
+    until("the status names the replica", || is_refilling(&cluster[empty]));
 
     links.iter().flat_map(|link| [link.there(), link.back()]).for_each(|way| way.limit(1 << 20));
     cluster[full].thaw();
-    let items = |node: &Node| node.shard("default").and_then(|shard| shard["digest"]["items"].as_u64());
     until("the copy begins", || items(&cluster[empty]) > Some(0));
+    (cluster, links, [empty, full])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_completes_a_slow_copy_to_a_replica_that_started_without_it() {
+    let (mut cluster, _links, [empty, full]) = slow_copy_to_a_replica_that_started_without_a_source().await;
     assert_eq!(cluster[full].terminate(), Some(0));
     assert_eq!(cluster[empty].done(&["list", "default", "--count"]), "64");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_lacks_objects_leaves_the_partition_to_one_that_has_them() {
+    let (cluster, links, [empty, full]) = slow_copy_to_a_replica_that_started_without_a_source().await;
+    let served = || [empty, full].map(|node| cluster[node].served("default"));
+    until("the full replica serves", || served() == [0, 1]);
+    assert!(items(&cluster[empty]) < Some(64));
+    assert_eq!(cluster[empty].done(&["list", "default", "--count"]), "64");
+
+    links.iter().flat_map(|link| [link.there(), link.back()]).for_each(|way| way.restore());
+    until("the first replica serves again", || served() == [1, 0]);
+    assert_eq!((items(&cluster[empty]), is_refilling(&cluster[empty])), (Some(64), false));
+}
+
+#[test]
+fn replicas_that_have_all_restarted_are_complete_once_they_have_met() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    create(&cluster[0], "mst");
+    cluster.iter_mut().for_each(Node::kill);
+    cluster.iter_mut().take(2).for_each(Node::launch);
+    cluster.iter_mut().take(2).for_each(Node::await_ready);
+    cluster[0].done(&["put", "mst/later", "there"]);
+    until("the status names the replicas", || is_refilling(&cluster[0]));
+    cluster[2].restart();
+    until("no replica is refilling", || !is_refilling(&cluster[0]));
+    assert_eq!(cluster[2].done(&["get", "mst/later"]), "there");
 }
 
 #[test]

@@ -137,6 +137,11 @@ impl Statuses {
         self.nodes.get(&node)?.status.ready
     }
 
+    /// Returns whether a replica in memory may lack objects since its restart, or `None` if its node has not reported.
+    pub fn is_refilling(&self, node: NodeId, group: GroupId) -> Option<bool> {
+        Some(self.nodes.get(&node)?.status.refilling.contains(&group))
+    }
+
     /// Returns the last round trip to a node, unless it has expired.
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         let (round, round_trip) = self.nodes.get(&node)?.reply?;

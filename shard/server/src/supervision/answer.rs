@@ -45,9 +45,9 @@ impl<R: Runtime> Supervisor<R> {
                 let ids = peers.into_iter().map(|peer| peer.id).collect();
                 return Some(Reply::Peers { ids, expects_more: R::uptime() < self.started + SETTLED });
             }
-            Message::Successor { group } => {
+            Message::Successor { group, nodes } => {
                 self.host.mst(group).filter(|_| !self.condition(group).needs_source())?;
-                if let Some(reason) = self.refusal_to_succeed(group) {
+                if let Some(reason) = self.refusal_to_succeed(group, &nodes) {
                     return Some(Reply::Refused(reason.to_owned()));
                 }
             }

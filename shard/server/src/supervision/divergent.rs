@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_transport::link::{Links, PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 
@@ -23,7 +23,7 @@ use crate::replication::{Role, ShardState};
 use crate::runtime::Runtime;
 use crate::shard::ObjectShard;
 
-/// Why a replica that serves refuses to stand by.
+/// Why a replica refuses to stand by that serves, and that the clients of the asking replica reach.
 const SERVES: &str = "the target serves already";
 /// Why a running replica refuses that does not expect the partition, or that clients cannot reach.
 const NOT_NEXT: &str = "the target is not ready to serve";
@@ -32,9 +32,10 @@ const NOT_NEXT: &str = "the target is not ready to serve";
 const MAX_WAIT: Duration = Duration::from_secs(20);
 /// The time to catch up if this node is stopping, drained or low on disk space.
 const URGENT_EXCHANGE: Duration = Duration::from_millis(500);
-/// How long a stopping node compares a replica with another, if its data is on disk and if it is in memory.
+/// How long a stopping node compares a replica with another.
 const LAST_EXCHANGE: Duration = Duration::from_secs(3);
-const LAST_EXCHANGE_IN_MEMORY: Duration = Duration::from_secs(20);
+/// Until when after the start of its stop it goes on, if the replica is in memory.
+pub(super) const LAST_EXCHANGE_IN_MEMORY: Duration = Duration::from_secs(20);
 /// The intervals at which a successor is asked again.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LAST_RETRY: Duration = Duration::from_millis(200);
@@ -52,10 +53,11 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// Gives the nodes that stay the writes of `mst` and `eventual` partitions that they lack. A replica in memory would
-    /// take these with it. Warns of the partitions for which that fails.
-    pub fn exchange_with_remaining(&self) -> BoxFuture<'_, ()> {
+    /// take these with it. Warns of the partitions for which that fails. `spent` is the time that the stop has taken.
+    pub fn exchange_with_remaining(&self, spent: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let late = join_all(self.host.running().into_iter().map(|group| self.exchange_last(group))).await;
+            let groups = self.host.running().into_iter();
+            let late = join_all(groups.map(|group| self.exchange_last(group, spent))).await;
             let names = |in_memory| {
                 let late = late.iter().flatten().filter(|(is_volatile, _)| *is_volatile == in_memory);
                 Some(Vec::from_iter(late.map(|(_, name)| name.as_str())).join(" "))
@@ -74,9 +76,10 @@ impl<R: Runtime> Supervisor<R> {
     }
 
     /// If it takes too long, returns whether the replica is in memory, and its name.
-    async fn exchange_last(&self, group: GroupId) -> Option<(bool, String)> {
+    async fn exchange_last(&self, group: GroupId, spent: Duration) -> Option<(bool, String)> {
         let mst = self.host.mst(group)?;
-        let limit = if mst.is_volatile() { LAST_EXCHANGE_IN_MEMORY } else { LAST_EXCHANGE };
+        let in_memory = LAST_EXCHANGE_IN_MEMORY.saturating_sub(spent).max(LAST_EXCHANGE);
+        let limit = if mst.is_volatile() { in_memory } else { LAST_EXCHANGE };
         let exchanges =
             Vec::from_iter(mst.others().into_iter().map(|other| self.exchange_if_staying(&mst, other)));
         R::timeout(limit, join_all(exchanges)).await.err()?;
@@ -127,13 +130,17 @@ impl<R: Runtime> Supervisor<R> {
         }
     }
 
-    /// Returns why the divergent replica of a group does not stand by.
-    pub(super) fn refusal_to_succeed(&self, group: GroupId) -> Option<&'static str> {
-        let mst = self.host.mst(group)?;
-        if mst.status().borrow().role == Role::Serving {
-            return Some(SERVES);
+    /// Returns why the divergent replica of a group does not stand by for one that reaches `nodes`.
+    pub(super) fn refusal_to_succeed(&self, group: GroupId, nodes: &[NodeId]) -> Option<&'static str> {
+        let (mst, router) = (self.host.mst(group)?, &self.mst_router);
+        if router.is_draining(R::uptime()) || !self.host.reaches_all_clients() {
+            return Some(NOT_NEXT);
         }
-        (!mst.awaits_hand_over() || !self.host.reaches_all_clients()).then_some(NOT_NEXT)
+        if mst.status().borrow().role == Role::Serving {
+            // After a split, its connections return one by one.
+            return Some(if nodes.iter().all(|node| router.sees(*node)) { SERVES } else { NOT_NEXT });
+        }
+        (!mst.awaits_hand_over()).then_some(NOT_NEXT)
     }
 }
 
@@ -146,18 +153,31 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
             return mst.resign(None);
         }
         let peer = PeerId(successor.node.0);
-        match links.ask(peer, &Message::Successor { group }).await {
+        let nodes = links.peers().into_keys().map(|node| NodeId(node.0)).collect();
+        let reply = links.ask(peer, &Message::Successor { group, nodes }).await;
+        let mut is_due = || {
+            let process = (peer, links.epoch_of(peer));
+            let since = ready.filter(|(known, _)| *known == process).map_or_else(R::uptime, |it| it.1);
+            (ready, refused_since) = (Some((process, since)), None);
+            mst.is_handicapped() || R::uptime() >= since + SETTLED
+        };
+        match reply {
             Ok(_) => {
-                refused_since = None;
-                let process = (peer, links.epoch_of(peer));
-                let since = ready.filter(|(known, _)| *known == process).map_or_else(R::uptime, |it| it.1);
-                ready = Some((process, since));
-                let is_due = mst.is_handicapped() || R::uptime() >= since + SETTLED;
-                if is_due && pass_partition(&mst, &object, &links, successor).await.is_some() {
+                if is_due() && pass_partition(&mst, &object, &links, successor).await.is_some() {
                     return;
                 }
             }
-            Err(RpcError::Rejected(reason)) if reason == SERVES => return mst.resign(Some(successor.node)),
+            // Both run the requests that reach both, so this one stops as soon as none reaches it alone.
+            Err(RpcError::Rejected(reason)) if reason == SERVES => {
+                let unconnected = Unconnected::to::<R>(peer, object.session(), &links).await;
+                if unconnected.count() == 0 || is_due() {
+                    await_requests(&object, &links).await;
+                    if mst.successor() == Some(successor) {
+                        unconnected.warn(&object.name());
+                        return mst.resign(Some(successor.node));
+                    }
+                }
+            }
             Err(RpcError::Rejected(reason)) if reason == NOT_NEXT => {
                 if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + MAX_WAIT {
                     warn_of_loss(&object);

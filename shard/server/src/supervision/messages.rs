@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_transport::link::{Class, Rpc, RpcError};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -35,8 +35,8 @@ pub(super) enum Message {
     Probe { shard: String },
     /// Requests the zenoh ids of the receiver's peers and routers.
     Peers,
-    /// Asks whether the receiver's divergent replica is ready to succeed the sender.
-    Successor { group: GroupId },
+    /// Asks whether the receiver's divergent replica is ready to succeed the sender, which reaches these nodes.
+    Successor { group: GroupId, nodes: Vec<NodeId> },
     /// Makes the receiver's replica declare its keys and hold requests, to succeed the leader of `term`.
     StandBy { group: GroupId, term: u64 },
     /// Tells a replica that stands by which requests the sender has served.

@@ -10,11 +10,9 @@
 //!
 //! If revisions were rolled back, the collection gets a new incarnation.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
-use odgm_storage::data::ApplicationDataStorage;
 use odgm_transport::timer::BoxFuture;
 
 use super::host::{Assigned, Disposal};
@@ -30,9 +28,6 @@ use crate::{Error, Result};
 /// How long after startup a restored `mst` or `eventual` replica waits for all other replicas. After that,
 /// one replica is enough.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(15);
-/// How long after startup an in-memory replica waits for another one to copy from, and how often it asks.
-const WAIT_FOR_ANY: Duration = Duration::from_secs(5);
-const REFILL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<R: Runtime> Supervisor<R> {
     /// Compares the data directory with what the other nodes have recorded about it. Never completes.
@@ -108,41 +103,6 @@ impl<R: Runtime> Supervisor<R> {
             }
             self.volume.set_rejoined(group);
             Ok(false)
-        })
-    }
-
-    /// Fills an in-memory `mst` or `eventual` replica from the running ones before it restarts, so that it serves no
-    /// empty partition and its node is not ready without the objects. If no copy completes, it starts anyway.
-    pub fn refill_memory<'a>(
-        &'a self,
-        Assigned { group, replica, kind }: Assigned,
-        placement: &'a [ReplicaRecord],
-        data: Arc<dyn ApplicationDataStorage>,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            if !matches!(kind, Replication::Mst | Replication::Eventual) || placement.len() < 2 {
-                return Ok(());
-            }
-            let (table, router) = (RestoredTable::open::<R>(data, group, replica).await?, &self.mst_router);
-            loop {
-                let (mut sources, mut failure) = (Vec::new(), None);
-                for other in
-                    placement.iter().filter(|other| other.replica != replica && router.sees(other.node))
-                {
-                    match table.copy_from::<R>(router, *other).await {
-                        Ok(()) => sources.push(*other),
-                        Err(error) => failure = Some(error.to_string()),
-                    }
-                }
-                if !sources.is_empty() {
-                    return table.recall_promises::<R>(router, &sources).await;
-                }
-                if R::uptime() >= self.started + WAIT_FOR_ANY {
-                    tracing::warn!(%group, error = failure, "no other replica could be copied completely, so this in-memory replica may lack objects");
-                    return Ok(());
-                }
-                R::sleep(REFILL_INTERVAL).await;
-            }
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
@@ -25,7 +25,7 @@ impl<R: Runtime> Supervisor<R> {
         Box::pin(async move {
             let rounds =
                 self.mst_router.liveness.run::<R>(|| self.round(), || self.mst_router.has_replicas());
-            join3(rounds, self.follow_nodes(), self.hand_over_divergent()).await;
+            join4(rounds, self.follow_nodes(), self.hand_over_divergent(), self.complete_refills()).await;
         })
     }
 
@@ -78,7 +78,7 @@ impl<R: Runtime> Supervisor<R> {
         let liveness = &self.mst_router.liveness;
         let mut changes = liveness.statuses.subscribe();
         let mut peers = self.links().watch();
-        let mut tenures = Vec::new();
+        let mut tenures: Vec<(_, _, [_; 2])> = Vec::new();
         loop {
             tokio::select! {
                 biased;
@@ -87,11 +87,13 @@ impl<R: Runtime> Supervisor<R> {
             }
             let statuses = liveness.statuses();
             self.raft_router.set_stalled(statuses.stalled());
-            let current = statuses.valid().map(|(node, status)| (node, status.leaving, &status.holding));
-            let is_same =
-                current.clone().eq(tenures.iter().map(|(node, leaves, held)| (*node, *leaves, held)));
+            let current = statuses.valid().map(|(node, it)| (node, it.leaving, [&it.holding, &it.refilling]));
+            let known =
+                tenures.iter().map(|(node, leaves, [held, refilling])| (*node, *leaves, [held, refilling]));
+            let is_same = current.clone().eq(known);
             if self.mst_router.withdraw(statuses.withdrawn()) || !is_same {
-                tenures = current.map(|(node, leaves, held)| (node, leaves, held.clone())).collect();
+                tenures =
+                    current.map(|(node, leaves, groups)| (node, leaves, groups.map(Clone::clone))).collect();
                 self.update_roles();
             }
         }

@@ -2,7 +2,8 @@
 //!
 //! The first reachable replica of the placement is preferred, so one serves on each side of a split. A replica that
 //! works does not stop serving merely because another has become preferred: it *holds* the partition, says so in its
-//! node's status, and the preferred replica waits for the [hand-over](crate::supervision).
+//! node's status, and the preferred replica waits for the [hand-over](crate::supervision). After a split there are several
+//! holders, and the first of them succeeds the others.
 
 use odgm_shard_protocol::object::NodeId;
 
@@ -18,6 +19,8 @@ pub(super) struct Handicap {
     pub(super) is_withdrawn: bool,
     /// It is about to stop.
     pub(super) is_leaving: bool,
+    /// Its replica in memory has restarted, and lacks objects that a reachable one may have.
+    pub(super) is_refilling: bool,
     /// Its disk is nearly full.
     pub(super) is_avoided: bool,
 }
@@ -82,12 +85,13 @@ pub(super) fn server(me: ReplicaRecord, mut facts: RoleFacts) -> Server {
     let rank = |node: &NodeId| {
         (facts.reachable.iter().position(|(record, _)| record.node == *node).unwrap_or(usize::MAX), *node)
     };
-    // After a split, there are several.
     let holder = facts.holders.iter().copied().min_by_key(rank);
     let is_preferred = preferred == me;
-    if holder.map_or(is_preferred, |holder| holder == me.node) {
+    if facts.holders.contains(&me.node) || (holder.is_none() && is_preferred) {
+        let mut records = facts.reachable.iter().map(|(record, _)| *record);
+        let other_holder = records.find(|record| Some(record.node) == holder && record.node != me.node);
         let can_succeed = !(is_preferred || handicap.is_leaving || handicap.is_withdrawn);
-        return Server::Me { successor: can_succeed.then_some(preferred) };
+        return Server::Me { successor: other_holder.or(can_succeed.then_some(preferred)) };
     }
     Server::Other { node: holder.unwrap_or(preferred.node), is_predecessor: is_preferred }
 }
@@ -98,13 +102,13 @@ mod tests {
 
     use super::*;
 
-    /// Each letter describes a node of the placement: `.` is healthy, `w` withdrawn, `l` leaving, `a` avoided and `-`
-    /// unreachable. Returns the decisions of the nodes 1 to 3.
+    /// Each letter describes a node of the placement: `.` is healthy, `w` withdrawn, `l` leaving, `r` refilling, `a`
+    /// avoided and `-` unreachable. Returns the decisions of the nodes 1 to 3.
     fn decide(nodes: &str, holders: &[u64]) -> [String; 3] {
         let record = |id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) };
         let reachable = (1..).zip(nodes.chars()).filter(|(_, state)| *state != '-').map(|(id, state)| {
             let (is_withdrawn, is_leaving, is_avoided) = (state == 'w', state == 'l', state == 'a');
-            (record(id), Handicap { is_withdrawn, is_leaving, is_avoided })
+            (record(id), Handicap { is_withdrawn, is_leaving, is_refilling: state == 'r', is_avoided })
         });
         [1, 2, 3].map(|me| {
             let holders = holders.iter().copied().map(NodeId).collect();
@@ -135,8 +139,10 @@ mod tests {
             ("wa.", &[], ["follows 3", "follows 3", "serves"]),
             ("...", &[2], ["succeeds 2", "hands to 1", "follows 2"]),
             ("la-", &[1], ["hands to 2", "succeeds 1", "follows 1"]),
-            ("...", &[1, 2], ["serves", "follows 1", "follows 1"]),
-            ("...", &[3, 2], ["succeeds 2", "hands to 1", "follows 2"]),
+            ("...", &[1, 2], ["serves", "hands to 1", "follows 1"]),
+            ("...", &[3, 2], ["succeeds 2", "hands to 1", "hands to 2"]),
+            ("ra-", &[], ["follows 2", "serves", "follows 2"]),
+            ("r.-", &[1, 2], ["hands to 2", "serves", "follows 2"]),
             ("lll", &[2], ["succeeds 2", "serves", "follows 2"]),
             ("..", &[3], ["succeeds 3", "follows 3", "hands to 1"]),
             ("ww", &[3], ["succeeds 3", "follows 3", "serves"]),

@@ -41,9 +41,13 @@ impl MstContext {
         let (me, statuses) = (NodeId(router.links().me().0), router.liveness.statuses());
         let hands_over = self.may_hand_over.load(Ordering::Relaxed) && router.held.receiver_count() > 0;
         let is_placed = placement.iter().any(|record| record.replica == self.me);
+        let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
+        let has_source =
+            placement.iter().any(|record| router.sees(record.node) && !is_refilling(record.node));
         let handicap = |node| Handicap {
             is_withdrawn: router.is_withdrawn(node, self.group),
             is_leaving: hands_over && statuses.valid().any(|(id, status)| id == node && status.leaving),
+            is_refilling: hands_over && has_source && is_refilling(node),
             is_avoided: router.is_avoided(node),
         };
         let witnessed = |node, holds| Witnessed { node, holds, round: statuses.round() };
