@@ -40,8 +40,8 @@ pub struct Availability {
     pub problems: Vec<String>,
     /// Errors in applying this node's users, roles and certificates. Each starts with the node name.
     pub access_problems: Vec<String>,
-    /// The stalled disks of other nodes, the zones whose loss would stop a shard, the shards that a full disk
-    /// has stopped, and the nodes that are too old.
+    /// The stalled disks and broken links of other nodes, the zones whose loss would stop a shard, the shards that
+    /// a full disk has stopped, and the nodes that are too old.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<Problem>,
     /// How many more nodes may fail while all replicated partitions keep serving. Earlier versions do not report it.
@@ -128,6 +128,7 @@ impl Availability {
             Some(if view.problems.is_empty() { tolerance::tolerated_failures(node) } else { 0 });
         view.with_few_replicas = tolerance::with_few_replicas(map);
         view.risks = risks(node);
+        view.risks.extend(broken_links(node));
         view.risks.extend(stuck_shards(node, &present));
         view.risks.extend(formats::outdated(map).into_iter().map(|name| {
             let message = format!("{name} runs an older version that cannot read the cluster's formats");
@@ -266,6 +267,24 @@ fn risks(node: &NodeSnapshot) -> Vec<Problem> {
         Problem::warning(format!("the loss of zone {zone} would stop {}", listed(&shards)), remedy)
     });
     stalled.chain(zones).collect()
+}
+
+/// Returns the pairs of ready nodes that reach this one, but not each other.
+fn broken_links(node: &NodeSnapshot) -> Vec<Problem> {
+    let ready = node.reports.valid().filter(|(_, status)| status.ready == Some(true));
+    let known = Vec::from_iter(
+        ready.filter_map(|(id, status)| Some((id, node.peers.get(&id)?, status.peers.as_ref()?))),
+    );
+    let pairs = known.iter().flat_map(|one| known.iter().map(move |other| (one, other)));
+    let remedy = "Repair the network. Until then, the clients of one cannot use what the other serves.";
+    pairs
+        .filter(|((one, first, of_one), (other, second, of_other))| {
+            first < second && !of_one.contains(other) && !of_other.contains(one)
+        })
+        .map(|((_, first, _), (_, second, _))| {
+            Problem::warning(format!("{first} and {second} cannot reach each other"), remedy)
+        })
+        .collect()
 }
 
 /// Returns the shards that cannot commit even a delete for lack of disk space.

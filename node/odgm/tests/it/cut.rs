@@ -128,6 +128,19 @@ fn idle(cluster: &Cluster, wires: &Wires) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_names_a_broken_link_between_two_nodes() {
+    let (cluster, wires) = start("mst", 3);
+    let statuses = || cluster.iter().map(|node| odgm_harness::stdout(&node.run(&["cluster", "status"])));
+    let leader = cluster.await_serving("@system");
+    let ends = Vec::from_iter((0..3).filter(|node| *node != leader));
+    [(ends[0], ends[1]), (ends[1], ends[0])].into_iter().for_each(|pair| wires.way(pair).close());
+    let problem = format!("degraded: odgm-{} and odgm-{} cannot reach each other", ends[0], ends[1]);
+    until("each node shows the link", || statuses().all(|status| status.contains(&problem)));
+    wires.restore();
+    until("the cluster is healthy", || statuses().all(|status| status.starts_with("healthy")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_of_a_network_partition_converge_with_traffic_proportional_to_the_changes() {
     for kind in ["mst", "eventual"] {
         cut_and_heal(kind).await;

@@ -154,8 +154,9 @@ impl Liveness {
     }
 
     fn send<T>(&self, queue: impl Fn(PeerId, String, Bytes) -> T) -> Vec<T> {
-        let own = self.own.lock().unpoisoned();
-        let me = self.links.me();
+        let mut own = self.own.lock().unpoisoned();
+        let (me, peers) = (self.links.me(), self.links.peers());
+        own.peers = Some(peers.keys().map(|peer| NodeId(peer.0)).collect());
         let epoch = self.links.epoch_of(me).unwrap_or_default();
         self.record(|statuses| statuses.record(NodeId(me.0), epoch, own.clone()));
         let message = encode(&Message::Status(own.clone()));
@@ -167,7 +168,7 @@ impl Liveness {
             }
             queue(peer, name, message.clone())
         };
-        self.links.peers().into_iter().map(send).collect()
+        peers.into_iter().map(send).collect()
     }
 
     fn record(&self, change: impl FnOnce(&mut Statuses)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,9 @@ pub struct NodeStatus {
     /// About how much it can store once it has removed its garbage. `None` if any file fits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spare_bytes: Option<u64>,
+    /// The other nodes that it reaches. Earlier versions do not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<BTreeSet<NodeId>>,
     /// Whether its disk hangs.
     pub(crate) stalled: bool,
     /// The `mst` and `eventual` replicas that wait for a repair.
