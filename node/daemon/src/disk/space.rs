@@ -95,13 +95,6 @@ async fn next_measurement(disk: &LocalDisk, pause: Duration) {
 }
 
 fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
-    let reason = format!("the disk of node {} is nearly full, {measured}", disk.member.config.node.name);
-    disk.budget.set_room(policy.client_bytes, &reason);
-    disk.raft_router.apply_disk_policy(policy);
-    disk.raft_router.room().set_headroom(measured.headroom_bytes());
-    disk.mst_router.room().allow(policy.allowance.clone());
-    let [spare, most] = [measured.free(), measured.total].map(|space| space.minus(measured.kept()).bytes);
-    disk.budget.uploads().set_own(spare, most);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&disk.member.records()) < BOUNDED_COMMANDS {
@@ -114,6 +107,14 @@ fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
             .filter_map(|(_, running)| running.replica.mst.as_ref())
             .for_each(|mst| mst.update_role());
     }
+    // After the roles, so that a refused sample finds the successor.
+    let reason = format!("the disk of node {} is nearly full, {measured}", disk.member.config.node.name);
+    disk.budget.set_room(policy.client_bytes, &reason);
+    disk.raft_router.apply_disk_policy(policy);
+    disk.raft_router.room().set_headroom(measured.headroom_bytes());
+    disk.mst_router.room().allow(policy.allowance.clone());
+    let [spare, most] = [measured.free(), measured.total].map(|space| space.minus(measured.kept()).bytes);
+    disk.budget.uploads().set_own(spare, most);
 }
 
 fn update_metrics(measured: &DiskMeasurement) {

@@ -144,7 +144,7 @@ fn explain(reason: &str) -> (&str, &'static str) {
         ),
         "disk_full" => ("a disk is nearly full", "Enlarge the volume, or delete data."),
         "overload" => (
-            "they arrive faster than they are committed",
+            "they arrive faster than they are committed, or while a node resumes from a pause",
             "Publish less often. For short bursts, raise limits.inflight_bytes.",
         ),
         "invalid" => ("plain puts or deletes are invalid", "Send one with `odgm put` to see the error."),

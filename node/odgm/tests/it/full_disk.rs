@@ -326,6 +326,8 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
     until("samples are stored", || nodes[1 - full].shard("default").unwrap()["digest"]["items"] != 0);
     std::fs::write(&filler, vec![1; free as usize - (14 << 20)]).unwrap();
     until("the other node serves", || is_served_by(1 - full));
+    // A replica covers for its successor from 3 s after a sample.
+    tokio::time::sleep(Duration::from_secs(5)).await;
     publishing.abort();
     assert!(nodes[full].fetch("/metrics").contains(r#"collection="default",reason="disk_full"} 0"#));
     put(&nodes[full].client().await, &collection("default"), 0).await.unwrap();

@@ -401,6 +401,11 @@ impl<R: Runtime> CaptureTask<R> {
         let unordered = self.unordered(&samples).await;
         let mut written =
             self.handler.write_captured(samples, self.inbox.marks_samples(), self.give_up()).await;
+        // Without disk space, a follower skips the values of the serving replica, so it cannot tell what that has missed.
+        if self.inbox.role() == Role::Following {
+            let skipped = written.rejected.extract_if(.., |(_, reason)| *reason == DropReason::DiskFull);
+            written.settled.extend(skipped.map(|(number, _)| number));
+        }
         if !written.rejected.is_empty() {
             self.handler.withdraw_outdated(&self.inbox, &mut written, self.give_up()).await;
         }
