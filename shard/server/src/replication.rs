@@ -181,6 +181,12 @@ pub trait ShardState: Send + Sync + Debug {
         false
     }
 
+    /// Returns whether this replica follows another, but still stores plain puts, because that one may not receive
+    /// them yet. The status changes whenever this does.
+    fn is_yielding(&self) -> bool {
+        false
+    }
+
     /// Returns the timing of the recent log entries, if this kind has a replicated log.
     fn timeline(&self) -> Option<&timeline::Timeline> {
         None

@@ -1,8 +1,10 @@
-//! The problems of a node's stored data: damage that no other replica can repair, losses, and replicas in memory.
+//! The problems of a node's stored data: damage that no other replica can repair, losses, missing objects, and a
+//! lack of memory.
 
 use std::collections::BTreeSet;
 
 use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::replication::Role;
 
 use super::availability::listed;
 use super::snapshot::NodeSnapshot;
@@ -29,12 +31,12 @@ pub(super) fn problems(node: &NodeSnapshot) -> Vec<Problem> {
         let remedy = "`odgm cluster losses` lists the keys. Write or restore them, then add --dismiss.";
         problems.push(Problem::warning(format!("a salvage on {name} has lost data of {shards}"), remedy));
     }
-    let running = node.replicas.iter().map(|replica| &replica.group);
+    let served = node.replicas.iter().filter(|replica| replica.role == Role::Serving).map(|it| &it.group);
     if let Some(shards) =
-        names(running.filter(|it| node.reports.is_refilling(node.node, **it) == Some(true)).collect())
+        names(served.filter(|it| node.reports.is_refilling(node.node, **it) == Some(true)).collect())
     {
         let message =
-            format!("the replicas in memory of {shards} on {name} may lack objects since its restart");
+            format!("{name} serves {shards} from replicas that started empty, and may lack objects");
         problems
             .push(Problem::warning(message, "Wait for the copy. If a node is absent, start or replace it."));
     }

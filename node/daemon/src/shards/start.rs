@@ -104,6 +104,13 @@ async fn open(
             .refill_memory(assigned, &wanted.shard.replicas, parts.data.storage())
             .await
             .context("copying the objects")?;
+    } else if matches!(assigned.kind, Replication::Mst | Replication::Eventual)
+        && !wanted.shard.founders.contains(&wanted.record)
+    {
+        host.supervisor
+            .before_added_replica(group, parts.data.storage())
+            .await
+            .context("reading the replica")?;
     }
     Ok((parts, incomplete))
 }

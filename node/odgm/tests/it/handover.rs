@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use zenoh::Session;
 
 use crate::coordination::waiters;
-use crate::cut::serves;
+use crate::cut::{are_equal, serves};
 use crate::zenoh_client::{self, ask, session};
 
 const PAUSE: Duration = Duration::from_millis(2);
@@ -29,6 +29,12 @@ async fn publish_as(prefix: String, session: Session, stop: Arc<AtomicBool>) -> 
         tokio::time::sleep(PAUSE).await;
     }
     sent
+}
+
+/// Returns the node that comes first in the placement.
+fn preferred(cluster: &Cluster) -> usize {
+    let voters = cluster[0].shard("default").unwrap()["voters"].clone();
+    (0..cluster.len()).find(|node| voters[0]["node"] == format!("odgm-{node}")).unwrap()
 }
 
 /// Increments a counter without request ids or retries, reads it back, and returns the number of increments.
@@ -110,8 +116,7 @@ async fn no_plain_put_is_lost_when_a_replica_returns_from_a_pause_or_a_split() {
         [Plane::Cluster, Plane::Clients].map(|plane| Wires::between(&mut cluster, &[plane]));
     cluster.restart();
     let servers = || Vec::from_iter((0..3).filter(|node| serves(&cluster, *node)));
-    let voters = || cluster[0].shard("default").unwrap()["voters"].clone();
-    let first = (0..3).find(|node| voters()[0]["node"] == format!("odgm-{node}")).unwrap();
+    let first = preferred(&cluster);
     let others = [1, 2].map(|step| (first + step) % 3);
     let items = |node: usize| cluster[node].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
 
@@ -135,11 +140,45 @@ async fn no_plain_put_is_lost_when_a_replica_returns_from_a_pause_or_a_split() {
         tokio::time::sleep(Duration::from_millis(500)).await;
         clients.restore();
         odgm_harness::until("the other replica has stopped serving", || servers() == [first]);
+        let met = items(first);
+        odgm_harness::until("the puts go on", || items(first) > met + 1_000);
 
         stop.store(true, Ordering::Relaxed);
         let published: u64 = join_all(publishing).await.into_iter().map(Result::unwrap).sum();
         odgm_harness::until("all puts are stored", || (0..3).all(|node| items(node) == before + published));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_adds_one_sample_to_a_series_when_a_replica_returns_from_a_pause() {
+    let spec = "{name: default, partitions: 1, replication: mst, capture: [{keys: 'tank/*', series: 1h}]}";
+    let cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() });
+    let first = preferred(&cluster);
+    odgm_harness::until("the first replica serves", || {
+        (0..3).all(|node| serves(&cluster, node) == (node == first))
+    });
+    cluster[first].freeze();
+    let second = || (0..3).find(|node| *node != first && serves(&cluster, *node));
+    odgm_harness::until("another replica serves", || second().is_some());
+    let second = second().unwrap();
+    // The second replica waits some seconds for this peer to connect to the first.
+    let link = [TcpProxy::to(cluster[second].endpoint())];
+    let _peer = connect_through(&link, &[]).await;
+    let tanks = cluster.client(second).await.collection("default").unwrap();
+    cluster[first].thaw();
+
+    let mut written = 0_u64;
+    while !cluster[second].log().contains("these peers are not connected to") {
+        assert!(written < 2_000, "the second replica does not give the partition up");
+        tanks.put("level", written.to_string()).await.unwrap();
+        written += 1;
+        tokio::time::sleep(10 * PAUSE).await;
+    }
+    odgm_harness::until("equal replicas", || are_equal(&cluster));
+    let stored = cluster[first].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
+    // The command in flight at the change can be repeated on the other replica, which does not know its request id.
+    assert!((written..=written + 1).contains(&stored), "{stored} samples for {written} commands");
 }
 
 #[tokio::test(flavor = "multi_thread")]

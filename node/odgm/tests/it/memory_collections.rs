@@ -58,7 +58,7 @@ fn a_rolling_restart_keeps_the_objects_of_replicated_kinds() {
     }
 }
 
-const REFILLING: &str = "may lack objects since its restart";
+const REFILLING: &str = "from replicas that started empty";
 
 fn is_refilling(node: &Node) -> bool {
     odgm_harness::stdout(&node.run(&["cluster", "status"])).contains(REFILLING)
@@ -118,6 +118,21 @@ async fn a_replica_that_lacks_objects_leaves_the_partition_to_one_that_has_them(
     links.iter().flat_map(|link| [link.there(), link.back()]).for_each(|way| way.restore());
     until("the first replica serves again", || served() == [1, 0]);
     assert_eq!((items(&cluster[empty]), is_refilling(&cluster[empty])), (Some(64), false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drained_replica_serves_until_a_replica_that_started_empty_has_its_objects() {
+    let (cluster, links, [empty, full]) = slow_copy_to_a_replica_that_started_without_a_source().await;
+    until("the full replica serves", || [empty, full].map(|node| cluster[node].served("default")) == [0, 1]);
+    let client = cluster.client(full).await;
+    let name = format!("nodes/odgm-{full}");
+    let draining = tokio::spawn(async move { client.admin(&name, Some("drain"), &[], None).await });
+    until("another replica serves", || cluster[full].served("default") == 0);
+    until("the partition is served", || {
+        let serving = cluster.iter().find(|node| node.served("default") == 1);
+        serving.inspect(|node| assert_eq!(items(node), Some(64))).is_some()
+    });
+    drop((draining, links));
 }
 
 #[test]

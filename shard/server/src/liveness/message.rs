@@ -38,7 +38,7 @@ pub struct NodeStatus {
     /// The `mst` and `eventual` partitions that it serves until it has handed them over.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) holding: BTreeSet<GroupId>,
-    /// The `mst` and `eventual` replicas in memory that have restarted, and may lack objects of the other replicas.
+    /// The `mst` and `eventual` replicas that are new, or have restarted in memory, and may lack objects.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) refilling: BTreeSet<GroupId>,
     /// Whether it is about to stop.

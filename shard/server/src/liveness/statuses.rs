@@ -137,7 +137,7 @@ impl Statuses {
         self.nodes.get(&node)?.status.ready
     }
 
-    /// Returns whether a replica in memory may lack objects since its restart, or `None` if its node has not reported.
+    /// Returns whether a replica has started empty and may still lack objects, or `None` if its node has not reported.
     pub fn is_refilling(&self, node: NodeId, group: GroupId) -> Option<bool> {
         Some(self.nodes.get(&node)?.status.refilling.contains(&group))
     }

@@ -10,6 +10,7 @@
 mod agreement;
 mod answer;
 mod context;
+mod copies;
 mod edit;
 mod exchange;
 mod exchanger;
@@ -17,6 +18,7 @@ mod intake;
 mod item;
 mod message;
 mod options;
+mod refill;
 mod restored;
 mod role;
 mod router;
@@ -31,6 +33,7 @@ mod unsupported;
 
 pub use answer::answer;
 pub use context::Digest;
+pub(crate) use copies::Copies;
 pub use exchange::Exchange;
 pub use item::Entry;
 pub use message::push;

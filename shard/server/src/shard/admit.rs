@@ -25,6 +25,7 @@ use super::traffic::{Phase, Stopwatch};
 use super::transfer::reply_to;
 use super::write::AdmittedWrite;
 use crate::containment::{contain, planted_panic};
+use crate::replication::{MaintainedBy, Role};
 use crate::runtime::Runtime;
 use crate::state::{Command, Operation, Upkeep};
 
@@ -318,7 +319,11 @@ impl<R: Runtime> RequestHandler<R> {
             request::plain(keys, shard, limit, key.as_str(), body)
         });
         let admitted = parsed.flatten().and_then(|mut command| {
-            self.check_serving()?;
+            // A divergent replica that has just stopped serving may be the only one to have received it.
+            let is_divergent = self.state.capabilities().maintained_by == MaintainedBy::EachReplica;
+            if !(is_divergent && self.status.borrow().role == Role::Following) {
+                self.check_serving()?;
+            }
             if let Some(command) = &mut command {
                 self.name_samples(&mut command.operation)?;
                 self.check_restored()?;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | serving | data, `@cmd` and `@ev` (queries, advanced subscribers' too), data (puts), the liveliness token |
 //! | [standing by](super::handover) to serve | data, `@cmd` and `@ev`, data (puts) |
+//! | [yielding](ShardState::is_yielding) | data (puts) |
 //! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to reply `UNAVAILABLE` |
 //! | any, until it stops, unless it is [withdrawn](ShardState::is_withdrawn) | [`@near`](super::near) |
 //!
@@ -46,6 +47,8 @@ enum DeclaredKeys {
     Refusing,
     /// Data, `@cmd`, `@ev` and the subscriber, to hold the requests during a transfer.
     Standby,
+    /// The subscriber alone.
+    Yielding,
 }
 
 /// The declarations of a replica.
@@ -109,6 +112,7 @@ impl KeyDeclarations {
             let wanted = match role {
                 Role::Serving if !is_hidden => DeclaredKeys::Serving,
                 Role::Following | Role::Leaderless if stands_by && !is_hidden => DeclaredKeys::Standby,
+                Role::Following if self.state.is_yielding() && !is_hidden => DeclaredKeys::Yielding,
                 Role::Leaderless if is_overdue && may_refuse && !is_hidden => DeclaredKeys::Refusing,
                 Role::Serving | Role::Following | Role::Leaderless => DeclaredKeys::None,
                 Role::Stopped => break,
@@ -168,12 +172,13 @@ impl KeyDeclarations {
         if !serves {
             undeclare::<R>(&mut declared.serving).await;
         }
-        let answers = wanted != DeclaredKeys::None;
+        let answers = !matches!(wanted, DeclaredKeys::None | DeclaredKeys::Yielding);
+        let takes_puts = !matches!(wanted, DeclaredKeys::None | DeclaredKeys::Refusing);
         let captures = !self.captured.borrow().is_empty();
         let sets: [(_, _, fn(&Self) -> _); 5] = [
             (&mut declared.answering, answers, Self::declare_answering),
             (&mut declared.captured, answers && captures, Self::declare_captured),
-            (&mut declared.samples, serves || wanted == DeclaredKeys::Standby, Self::declare_samples),
+            (&mut declared.samples, takes_puts, Self::declare_samples),
             (&mut declared.serving, serves, Self::declare_serving),
             (&mut declared.near, !is_hidden, Self::declare_near),
         ];

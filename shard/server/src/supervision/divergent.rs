@@ -23,7 +23,7 @@ use crate::replication::{Role, ShardState};
 use crate::runtime::Runtime;
 use crate::shard::ObjectShard;
 
-/// Why a replica refuses to stand by that serves, and that the clients of the asking replica reach.
+/// Why a replica that serves refuses to stand by, once the clients of the asking replica reach it.
 const SERVES: &str = "the target serves already";
 /// Why a running replica refuses that does not expect the partition, or that clients cannot reach.
 const NOT_NEXT: &str = "the target is not ready to serve";
@@ -34,7 +34,7 @@ const MAX_WAIT: Duration = Duration::from_secs(20);
 const URGENT_EXCHANGE: Duration = Duration::from_millis(500);
 /// How long a stopping node compares a replica with another.
 const LAST_EXCHANGE: Duration = Duration::from_secs(3);
-/// Until when after the start of its stop it goes on, if the replica is in memory.
+/// The same for a replica in memory, counted from the start of the stop.
 pub(super) const LAST_EXCHANGE_IN_MEMORY: Duration = Duration::from_secs(20);
 /// The intervals at which a successor is asked again.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
@@ -149,7 +149,7 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
     let (group, mut pause) = (mst.group(), FIRST_RETRY);
     let (mut ready, mut refused_since) = (None, None);
     while let Some(successor) = mst.successor() {
-        if !object.answers() || planted(Bug::ResignAtOnce) {
+        if !(object.answers() || mst.is_yielding()) || planted(Bug::ResignAtOnce) {
             return mst.resign(None);
         }
         let peer = PeerId(successor.node.0);
@@ -163,11 +163,14 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
         };
         match reply {
             Ok(_) => {
-                if is_due() && pass_partition(&mst, &object, &links, successor).await.is_some() {
+                if is_due()
+                    && !mst.is_yielding()
+                    && pass_partition(&mst, &object, &links, successor).await.is_some()
+                {
                     return;
                 }
             }
-            // Both run the requests that reach both, so this one stops as soon as none reaches it alone.
+            // Both store the plain puts that reach both, so this one stops as soon as none reaches it alone.
             Err(RpcError::Rejected(reason)) if reason == SERVES => {
                 let unconnected = Unconnected::to::<R>(peer, object.session(), &links).await;
                 if unconnected.count() == 0 || is_due() {
@@ -178,7 +181,10 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
                     }
                 }
             }
-            Err(RpcError::Rejected(reason)) if reason == NOT_NEXT => {
+            // While a replica yields, the other serves, so it needs no limit unless it has to go.
+            Err(RpcError::Rejected(reason))
+                if reason == NOT_NEXT && (!mst.is_yielding() || mst.is_handicapped()) =>
+            {
                 if R::uptime() >= *refused_since.get_or_insert_with(R::uptime) + MAX_WAIT {
                     warn_of_loss(&object);
                     return mst.resign(None);
@@ -199,6 +205,7 @@ async fn pass_partition<R: Runtime>(
     links: &Links,
     successor: ReplicaRecord,
 ) -> Option<()> {
+    mst.fill(successor).await.ok()?;
     let (group, peer, began) = (mst.group(), PeerId(successor.node.0), R::uptime());
     // A successor that has been away would serve old values. It receives the later writes as they happen.
     let impatient = async {

@@ -1,14 +1,13 @@
-//! Refills an `mst` or `eventual` replica in memory after a restart.
+//! Fills an `mst` or `eventual` replica that starts empty.
 //!
-//! It copies the other replicas before it starts. If that is not enough, it starts as *refilling*, which its node's
-//! status lists. It then serves only while no replica with all objects is reachable.
+//! One in memory copies the others before it restarts. If that is not enough, it starts as *refilling*, as does one
+//! that was added to its group. It then serves only while no full replica is reachable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_transport::timer::BoxFuture;
 
@@ -18,32 +17,13 @@ use super::supervisor::Supervisor;
 use crate::Result;
 use crate::cluster::{ReplicaRecord, Replication};
 use crate::liveness::Statuses;
-use crate::replication::mst::RestoredTable;
+use crate::replication::mst::{Copies, RestoredTable};
 use crate::runtime::Runtime;
+use crate::state::table::load_counters;
 
 /// How long after startup a replica waits for another one to copy from, and how often it asks.
 const WAIT_FOR_ANY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(200);
-
-/// The copies that a replica has completed.
-#[derive(Debug, Default)]
-struct Copies {
-    sources: BTreeSet<ReplicaId>,
-    /// Whether one of the sources was not refilling itself.
-    has_full_source: bool,
-}
-
-impl Copies {
-    fn add(&mut self, source: ReplicaId, is_full: bool) {
-        self.sources.insert(source);
-        self.has_full_source |= is_full;
-    }
-
-    /// If all replicas have restarted, each has everything once it has copied all others.
-    fn suffice(&self, others: &[ReplicaRecord]) -> bool {
-        self.has_full_source || others.iter().all(|other| self.sources.contains(&other.replica))
-    }
-}
 
 impl<R: Runtime> Supervisor<R> {
     /// Fills an in-memory `mst` or `eventual` replica from the running ones before it restarts, so that it serves no
@@ -70,7 +50,8 @@ impl<R: Runtime> Supervisor<R> {
                         Err(error) => failure = Some(error.to_string()),
                     }
                 }
-                if !copies.sources.is_empty() || R::uptime() >= self.started + WAIT_FOR_ANY {
+                if others.iter().any(|other| copies.has(other)) || R::uptime() >= self.started + WAIT_FOR_ANY
+                {
                     break;
                 }
                 R::sleep(INTERVAL).await;
@@ -78,7 +59,7 @@ impl<R: Runtime> Supervisor<R> {
             if !copies.suffice(&others) {
                 router.liveness.update(|own| _ = own.refilling.insert(group));
             }
-            others.retain(|other| copies.sources.contains(&other.replica));
+            others.retain(|other| copies.has(other));
             if others.is_empty() {
                 tracing::warn!(%group, error = failure, "no other replica could be copied completely, so this in-memory replica may lack objects");
                 return Ok(());
@@ -87,15 +68,33 @@ impl<R: Runtime> Supervisor<R> {
         })
     }
 
-    /// Waits, for a limited time, while another node still refills a replica that this one has in full.
+    /// Lists an `mst` or `eventual` replica that was added to its group as refilling, if it is about to start empty.
+    ///
+    /// # Errors
+    /// Fails if the data layer fails.
+    pub fn before_added_replica(
+        &self,
+        group: GroupId,
+        data: Arc<dyn ApplicationDataStorage>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if R::blocking(move || load_counters(data.as_ref())).await?.revision == 0 {
+                self.mst_router.liveness.update(|own| _ = own.refilling.insert(group));
+            }
+            Ok(())
+        })
+    }
+
+    /// Waits, for a limited time, while another node still refills a replica in memory that this one has in full.
     pub fn await_refills(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (router, running) = (&self.mst_router, BTreeSet::from_iter(self.host.running()));
+            let router = &self.mst_router;
+            let is_volatile = |group| self.host.mst(group).is_some_and(|mst| mst.is_volatile());
             let is_needed = || {
                 let statuses = router.liveness.statuses();
                 let staying = statuses.valid().filter(|(node, it)| router.sees(*node) && !it.leaving);
                 let mut groups = staying.flat_map(|(_, status)| &status.refilling);
-                groups.any(|group| running.contains(group) && self.is_full(self.me(), *group))
+                groups.any(|group| is_volatile(*group) && self.is_full(self.me(), *group))
             };
             let until = R::uptime() + LAST_EXCHANGE_IN_MEMORY;
             while is_needed() && R::uptime() < until {
@@ -111,31 +110,16 @@ impl<R: Runtime> Supervisor<R> {
             let status = statuses.valid().find(|(node, _)| *node == self.me());
             status.map(|(_, status)| status.refilling.clone()).unwrap_or_default()
         };
-        let (mut changes, mut copies) = (liveness.statuses.subscribe(), BTreeMap::new());
+        let mut changes = liveness.statuses.subscribe();
         loop {
             let _ = changes.wait_for(|statuses| !own(statuses).is_empty()).await;
             let assigned = BTreeSet::from_iter(self.host.assigned().into_iter().map(|it| it.group));
-            liveness.update(|own| own.refilling.retain(|group| assigned.contains(group)));
-            let groups = own(&liveness.statuses()).into_iter();
-            copies = groups.map(|group| (group, copies.remove(&group).unwrap_or_default())).collect();
-            join_all(copies.iter_mut().map(|(group, copies)| self.complete_refill(*group, copies))).await;
+            let mut ended = own(&liveness.statuses());
+            ended.retain(|group| {
+                !assigned.contains(group) || self.host.mst(*group).is_some_and(|mst| mst.complete_refill())
+            });
+            liveness.update(|own| own.refilling.retain(|group| !ended.contains(group)));
             R::sleep(INTERVAL).await;
-        }
-    }
-
-    async fn complete_refill(&self, group: GroupId, copies: &mut Copies) {
-        let Some(mst) = self.host.mst(group) else { return };
-        let others = mst.others();
-        for other in others.iter().filter(|other| self.mst_router.sees(other.node)) {
-            let was_full = self.is_full(other.node, group);
-            let is_useful = !copies.has_full_source && (was_full || !copies.sources.contains(&other.replica));
-            if is_useful && mst.exchange_with(*other).await {
-                copies.add(other.replica, was_full && self.is_full(other.node, group));
-            }
-        }
-        if copies.suffice(&others) {
-            *copies = Copies::default();
-            self.mst_router.liveness.update(|own| _ = own.refilling.remove(&group));
         }
     }
 
@@ -146,22 +130,5 @@ impl<R: Runtime> Supervisor<R> {
 
     fn me(&self) -> NodeId {
         NodeId(self.links().me().0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_full_source_suffices_and_otherwise_only_all_sources() {
-        let others = [2, 3].map(|id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) });
-        let suffice = |sources: &[(u64, bool)]| {
-            let mut copies = Copies::default();
-            sources.iter().for_each(|(id, is_full)| copies.add(ReplicaId(*id), *is_full));
-            copies.suffice(&others)
-        };
-        assert!(!suffice(&[]) && !suffice(&[(2, false), (2, false)]));
-        assert!(suffice(&[(2, true)]) && suffice(&[(2, false), (3, false)]));
     }
 }

@@ -70,7 +70,7 @@ fn answer_request(
             table.adopt_topics(marks, now)?;
             Response::Done
         }
-        Request::Nudge => Response::Done,
+        Request::Nudge | Request::Copied { .. } => Response::Done,
         Request::Recall => Response::Recalled(table.promise_of(initiator)),
     };
     Ok((response, changes))

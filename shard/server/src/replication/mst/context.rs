@@ -11,6 +11,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::copies::Copies;
 use super::options::{ExchangePolicy, MstOptions};
 use super::role::Tenure;
 use super::router::{MstRouter, Route};
@@ -56,6 +57,7 @@ pub(super) struct MstContext {
     pub(super) tenure: Mutex<Tenure>,
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,
+    pub(super) copies: Mutex<Copies>,
     /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
     /// Set when entries were sent to other replicas, or inherited from one, since the last check.

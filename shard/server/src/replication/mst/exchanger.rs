@@ -292,7 +292,7 @@ pub(super) async fn exchange_with<R: Runtime>(
     has_tombstones: bool,
 ) -> Result<Ended> {
     let (mut exchange, mut counted) = (Exchange::new(other.replica), Traffic::default());
-    let agrees = context.policy() == ExchangePolicy::EachInterval;
+    let (agrees, were_full) = (context.policy() == ExchangePolicy::EachInterval, context.are_full(other));
     loop {
         let (table, mut stepping) = (context.clone(), exchange);
         let (stepped, request) = R::blocking(move || {
@@ -307,6 +307,9 @@ pub(super) async fn exchange_with<R: Runtime>(
         counted = exchange.traffic();
         let Some(request) = request? else {
             let (has_tombstones, is_partial) = (exchange.other_has_tombstones(), exchange.is_partial());
+            if !is_partial {
+                context.note_copy(other, were_full);
+            }
             return Ok(Ended { has_tombstones, is_partial });
         };
         let response = context

@@ -118,6 +118,10 @@ pub(super) async fn listen<R: Runtime>(
         let Message { sender, body, reply } = message;
         let (is_nudge, is_inheritance) = match message::decode(&body) {
             Ok(message::Request::Nudge) => (true, false),
+            Ok(message::Request::Copied { is_full }) => {
+                context.copies.lock().unpoisoned().add(sender, is_full);
+                continue;
+            }
             request => (false, matches!(request, Ok(message::Request::Inherit { .. }))),
         };
         if is_nudge {

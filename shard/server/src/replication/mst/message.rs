@@ -39,6 +39,8 @@ pub(super) enum Request {
     /// Delivers the sender's marks of ROS topics, which are no entries of the tree. Only a replica in a cluster of the
     /// format `TOPIC_MARKS` has any.
     Topics(Vec<MarkedTopic>),
+    /// Tells a [refilling](super::copies) replica that an exchange has completed, and whether the sender was full.
+    Copied { is_full: bool },
 }
 
 /// A range with few items.

@@ -3,7 +3,7 @@
 //! The first reachable replica of the placement is preferred, so one serves on each side of a split. A replica that
 //! works does not stop serving merely because another has become preferred: it *holds* the partition, says so in its
 //! node's status, and the preferred replica waits for the [hand-over](crate::supervision). After a split there are several
-//! holders, and the first of them succeeds the others.
+//! holders, and the others *yield* to the first.
 
 use odgm_shard_protocol::object::NodeId;
 
@@ -19,7 +19,7 @@ pub(super) struct Handicap {
     pub(super) is_withdrawn: bool,
     /// It is about to stop.
     pub(super) is_leaving: bool,
-    /// Its replica in memory has restarted, and lacks objects that a reachable one may have.
+    /// Its replica is [refilling](super::copies), and a reachable one is not.
     pub(super) is_refilling: bool,
     /// Its disk is nearly full.
     pub(super) is_avoided: bool,
@@ -39,11 +39,25 @@ pub(super) struct RoleFacts {
 pub(super) enum Server {
     /// This replica, until it has handed over to the successor, if there is one.
     Me { successor: Option<ReplicaRecord> },
+    /// An earlier holder. This replica goes on storing plain puts until that one reaches its clients, because their
+    /// senders cannot repeat them.
+    Yielding { to: ReplicaRecord },
     /// Another node. `is_predecessor` is set if it should hand over to this replica.
     Other { node: NodeId, is_predecessor: bool },
     /// No replica is reachable.
     #[default]
     Nobody,
+}
+
+impl Server {
+    /// Returns `None` unless this replica holds the partition, and otherwise its successor.
+    pub(super) fn held(self) -> Option<Option<ReplicaRecord>> {
+        match self {
+            Server::Me { successor } => Some(successor),
+            Server::Yielding { to } => Some(Some(to)),
+            Server::Other { .. } | Server::Nobody => None,
+        }
+    }
 }
 
 /// The last decision on the role, on which the next one depends.
@@ -88,10 +102,15 @@ pub(super) fn server(me: ReplicaRecord, mut facts: RoleFacts) -> Server {
     let holder = facts.holders.iter().copied().min_by_key(rank);
     let is_preferred = preferred == me;
     if facts.holders.contains(&me.node) || (holder.is_none() && is_preferred) {
-        let mut records = facts.reachable.iter().map(|(record, _)| *record);
-        let other_holder = records.find(|record| Some(record.node) == holder && record.node != me.node);
-        let can_succeed = !(is_preferred || handicap.is_leaving || handicap.is_withdrawn);
-        return Server::Me { successor: other_holder.or(can_succeed.then_some(preferred)) };
+        let find = |node| facts.reachable.iter().find(|(record, _)| Some(record.node) == node);
+        if let Some(&(to, _)) = find(holder.filter(|holder| *holder != me.node)) {
+            return Server::Yielding { to };
+        }
+        // A replica with a nearly full disk cannot catch up, so it takes over from no equal.
+        let is_equal =
+            handicap != Handicap::default() && find(Some(me.node)).is_some_and(|own| own.1 == handicap);
+        let can_succeed = !(is_preferred || is_equal || handicap.is_leaving || handicap.is_withdrawn);
+        return Server::Me { successor: can_succeed.then_some(preferred) };
     }
     Server::Other { node: holder.unwrap_or(preferred.node), is_predecessor: is_preferred }
 }
@@ -115,6 +134,7 @@ mod tests {
             match server(record(me), RoleFacts { reachable: reachable.clone().collect(), holders }) {
                 Server::Me { successor: None } => "serves".to_owned(),
                 Server::Me { successor: Some(next) } => format!("hands to {}", next.node.0),
+                Server::Yielding { to } => format!("yields to {}", to.node.0),
                 Server::Other { node, is_predecessor: true } => format!("succeeds {}", node.0),
                 Server::Other { node, is_predecessor: false } => format!("follows {}", node.0),
                 Server::Nobody => "nobody".to_owned(),
@@ -139,10 +159,12 @@ mod tests {
             ("wa.", &[], ["follows 3", "follows 3", "serves"]),
             ("...", &[2], ["succeeds 2", "hands to 1", "follows 2"]),
             ("la-", &[1], ["hands to 2", "succeeds 1", "follows 1"]),
-            ("...", &[1, 2], ["serves", "hands to 1", "follows 1"]),
-            ("...", &[3, 2], ["succeeds 2", "hands to 1", "hands to 2"]),
+            ("...", &[1, 2], ["serves", "yields to 1", "follows 1"]),
+            ("...", &[3, 2], ["succeeds 2", "hands to 1", "yields to 2"]),
+            ("aaa", &[3], ["succeeds 3", "follows 3", "serves"]),
+            ("aal", &[3], ["succeeds 3", "follows 3", "hands to 1"]),
             ("ra-", &[], ["follows 2", "serves", "follows 2"]),
-            ("r.-", &[1, 2], ["hands to 2", "serves", "follows 2"]),
+            ("r.-", &[1, 2], ["yields to 2", "serves", "follows 2"]),
             ("lll", &[2], ["succeeds 2", "serves", "follows 2"]),
             ("..", &[3], ["succeeds 3", "follows 3", "hands to 1"]),
             ("ww", &[3], ["succeeds 3", "follows 3", "serves"]),

@@ -115,6 +115,7 @@ impl<R: Runtime> MstShard<R> {
             status: status_sender,
             tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
+            copies: Mutex::default(),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
@@ -169,13 +170,12 @@ impl<R: Runtime> MstShard<R> {
 
     /// Returns whether this replica serves, or is still handing the partition over.
     pub fn holds(&self) -> bool {
-        matches!(self.context.tenure.lock().unpoisoned().server, Server::Me { .. })
+        self.context.tenure.lock().unpoisoned().server.held().is_some()
     }
 
     /// Returns the replica that this one should hand the partition over to.
     pub(crate) fn successor(&self) -> Option<ReplicaRecord> {
-        let Server::Me { successor } = self.context.tenure.lock().unpoisoned().server else { return None };
-        successor
+        self.context.tenure.lock().unpoisoned().server.held()?
     }
 
     /// Returns whether this replica has a reason of its own to hand over.
@@ -196,6 +196,21 @@ impl<R: Runtime> MstShard<R> {
             Ok(_) => {}
         }
         true
+    }
+
+    /// Returns whether a [refilling](super::copies) replica has everything by now, and otherwise asks for the exchanges
+    /// that it needs.
+    pub(crate) fn complete_refill(&self) -> bool {
+        self.context.complete_refill()
+    }
+
+    /// Sends all entries to a refilling successor if this replica has left the placement, and so takes part in no
+    /// exchange.
+    pub(crate) async fn fill(&self, successor: ReplicaRecord) -> Result<()> {
+        match self.context.is_placed() || self.context.is_full(successor.node) {
+            true => Ok(()),
+            false => push_all_to::<R>(&self.context, successor).await,
+        }
     }
 
     pub(crate) fn is_volatile(&self) -> bool {
@@ -351,6 +366,11 @@ impl<R: Runtime> ShardState for MstShard<R> {
 
     fn has_successor(&self) -> bool {
         self.successor().is_some()
+    }
+
+    fn is_yielding(&self) -> bool {
+        let tenure = self.context.tenure.lock().unpoisoned();
+        matches!(tenure.server, Server::Yielding { .. }) && !tenure.is_closed
     }
 
     fn capabilities(&self) -> Capabilities {

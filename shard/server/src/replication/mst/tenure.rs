@@ -51,7 +51,7 @@ impl MstContext {
             is_avoided: router.is_avoided(node),
         };
         let witnessed = |node, holds| Witnessed { node, holds, round: statuses.round() };
-        let mut holds = hands_over && matches!(tenure.server, Server::Me { .. });
+        let (mut holds, before) = (hands_over && tenure.server.held().is_some(), tenure.server);
         match cause {
             Cause::Facts => {}
             Cause::Closed => tenure.is_closed = true,
@@ -72,16 +72,20 @@ impl MstContext {
             role::server(ReplicaRecord { replica: self.me, node: me }, RoleFacts { reachable, holders });
         tenure.is_handicapped = !is_placed || handicap(me) != Handicap::default();
 
-        let (role, serving, held) = match tenure.server {
-            Server::Me { successor } if tenure.is_closed => (Role::Following, Some(me), Some(successor)),
-            Server::Me { successor } => (Role::Serving, Some(me), Some(successor)),
-            Server::Other { node, .. } => (Role::Following, Some(node), None),
-            Server::Nobody => (Role::Leaderless, None, None),
+        let (role, serving) = match tenure.server {
+            Server::Me { .. } if tenure.is_closed => (Role::Following, Some(me)),
+            Server::Me { .. } => (Role::Serving, Some(me)),
+            Server::Yielding { to: ReplicaRecord { node, .. } } | Server::Other { node, .. } => {
+                (Role::Following, Some(node))
+            }
+            Server::Nobody => (Role::Leaderless, None),
         };
+        let has_yielded = matches!(before, Server::Yielding { .. }) && tenure.server != before;
         self.set_superseded(handicap(me).is_withdrawn && role == Role::Following);
         let voters: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
         self.status.send_if_modified(|status| {
-            let changed = (status.role, status.serving, &status.voters) != (role, serving, &voters);
+            let changed =
+                has_yielded || (status.role, status.serving, &status.voters) != (role, serving, &voters);
             if changed {
                 // An empty shard also has a valid state.
                 let applied = status.applied.or(Some(Position { term: 0, index: 0 }));
@@ -89,7 +93,7 @@ impl MstContext {
             }
             changed
         });
-        router.hold(self.group, held.filter(|_| hands_over));
+        router.hold(self.group, tenure.server.held().filter(|_| hands_over));
     }
 
     /// Ends the replica's part in serving the partition.
