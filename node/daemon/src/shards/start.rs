@@ -108,7 +108,7 @@ async fn open(
         && !wanted.shard.founders.contains(&wanted.record)
     {
         host.supervisor
-            .before_added_replica(group, parts.data.storage())
+            .before_added_replica(assigned, parts.data.storage())
             .await
             .context("reading the replica")?;
     }

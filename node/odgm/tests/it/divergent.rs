@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use odgm_harness::load::fill;
-use odgm_harness::{Cluster, Node, Setup, collection, eventually, key, until};
+use odgm_harness::{Cluster, Node, Plane, Setup, Wires, collection, eventually, key, until};
 use odgm_shard_client::{GridClient, Put};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Call;
@@ -72,6 +72,49 @@ async fn replicas_converge_after_a_crash_and_discard_their_tombstones() {
         }
         client.session().close().unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_added_replica_is_refilling_across_restarts_until_it_is_full() {
+    let mut cluster = Cluster::prepare(&Setup { partitions: 1, ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster]);
+    cluster.restart();
+    cluster[0].done(&[
+        "collection",
+        "create",
+        "maps",
+        "--replication",
+        "mst",
+        "--partitions",
+        "1",
+        "--replicas",
+        "1",
+    ]);
+    let full = cluster.await_serving("maps");
+    let noise = || Vec::from_iter((0..4096).flat_map(|_| uuid::Uuid::new_v4().into_bytes()));
+    fill(&cluster.client(full).await, "maps", (0..128).map(|n| (format!("o{n}"), noise()))).await;
+    wires.pairs().into_iter().for_each(|pair| wires.way(pair).limit(1 << 20));
+    cluster[0].done(&["collection", "update", "maps", "--replicas", "2"]);
+    let items = |node: &Node| node.shard("maps").and_then(|shard| shard["digest"]["items"].as_u64());
+    let added = || (0..3).find(|node| *node != full && items(&cluster[*node]) > Some(0));
+    until("the copy begins", || added().is_some());
+    let added = added().unwrap();
+    let restart_alone = |cluster: &mut Cluster| {
+        cluster[full].kill();
+        assert_eq!(cluster[added].terminate(), Some(0));
+        cluster[added].restart();
+        until("the added replica serves", || cluster[added].served("maps") == 1);
+        odgm_harness::stdout(&cluster[added].run(&["cluster", "status"])).contains("may lack objects")
+    };
+
+    assert!(restart_alone(&mut cluster) && items(&cluster[added]) < Some(128));
+    wires.restore();
+    until("a restart finds the replica full", || {
+        cluster[full].restart();
+        until("the first replica serves", || cluster[added].served("maps") == 0);
+        until("the copy is complete", || items(&cluster[added]) == Some(128));
+        !restart_alone(&mut cluster)
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,9 +17,8 @@ use super::supervisor::Supervisor;
 use crate::Result;
 use crate::cluster::{ReplicaRecord, Replication};
 use crate::liveness::Statuses;
-use crate::replication::mst::{Copies, RestoredTable};
+use crate::replication::mst::{Copies, MstTable, RestoredTable};
 use crate::runtime::Runtime;
-use crate::state::table::load_counters;
 
 /// How long after startup a replica waits for another one to copy from, and how often it asks.
 const WAIT_FOR_ANY: Duration = Duration::from_secs(5);
@@ -68,17 +67,17 @@ impl<R: Runtime> Supervisor<R> {
         })
     }
 
-    /// Lists an `mst` or `eventual` replica that was added to its group as refilling, if it is about to start empty.
+    /// Lists an `mst` or `eventual` replica that was added to its group as refilling, unless it was filled before this start.
     ///
     /// # Errors
     /// Fails if the data layer fails.
     pub fn before_added_replica(
         &self,
-        group: GroupId,
+        Assigned { group, replica, .. }: Assigned,
         data: Arc<dyn ApplicationDataStorage>,
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            if R::blocking(move || load_counters(data.as_ref())).await?.revision == 0 {
+            if !R::blocking(move || MstTable::is_filled(data.view().as_ref(), replica)).await? {
                 self.mst_router.liveness.update(|own| _ = own.refilling.insert(group));
             }
             Ok(())

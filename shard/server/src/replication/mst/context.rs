@@ -58,6 +58,8 @@ pub(super) struct MstContext {
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,
     pub(super) copies: Mutex<Copies>,
+    /// Set when a refill has ended and the table has not been notified yet.
+    pub(super) is_filled: AtomicBool,
     /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
     /// Set when entries were sent to other replicas, or inherited from one, since the last check.

@@ -250,6 +250,9 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         if context.placement_changed.swap(false, Ordering::SeqCst) {
             table.placement_changed();
         }
+        if context.is_filled.swap(false, Ordering::SeqCst) {
+            table.set_filled()?;
+        }
         match context.policy() {
             ExchangePolicy::EachInterval if context.is_placed() => {
                 let others = context.others().into_iter().map(|record| record.replica).collect();

@@ -116,6 +116,7 @@ impl<R: Runtime> MstShard<R> {
             tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
             copies: Mutex::default(),
+            is_filled: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
@@ -201,7 +202,9 @@ impl<R: Runtime> MstShard<R> {
     /// Returns whether a [refilling](super::copies) replica has everything by now, and otherwise asks for the exchanges
     /// that it needs.
     pub(crate) fn complete_refill(&self) -> bool {
-        self.context.complete_refill()
+        let is_complete = self.context.complete_refill();
+        self.context.is_filled.fetch_or(is_complete, Ordering::SeqCst);
+        is_complete
     }
 
     /// Sends all entries to a refilling successor if this replica has left the placement, and so takes part in no

@@ -24,6 +24,20 @@ impl MstTable {
         self.agreed.exchange_ended(peer, theirs, ours);
     }
 
+    /// Records that the replica has been [filled](crate::replication::mst::copies), as an exchange with itself at time 0.
+    pub(in crate::replication::mst) fn set_filled(&mut self) -> Result<()> {
+        self.check()?;
+        let mut agreed = self.agreed.clone();
+        agreed.exchange_ended(self.me, 0, 0);
+        self.agree(agreed, WriteBatch::default(), Durability::Now)
+    }
+
+    /// Returns whether [`MstTable::set_filled`] was called for the data of a replica. Blocks on disk I/O.
+    pub(crate) fn is_filled(view: &dyn DataView, me: ReplicaId) -> Result<bool> {
+        let Some(row) = view.get(Keyspace::Meta, AGREEMENT)? else { return Ok(false) };
+        Ok(layout::decode_record::<Agreement>("agreement", &row)?.have.contains_key(&me))
+    }
+
     /// Removes the tombstones that every replica of the placement has. `others` are the other replicas.
     ///
     /// # Errors
