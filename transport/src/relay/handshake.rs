@@ -9,7 +9,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zenoh::internal::buffers::{HasReader, HasWriter};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
-use zenoh_protocol::transport::{InitAck, InitSyn, TransportBody, TransportMessage, close};
+use zenoh_protocol::transport::{InitAck, InitSyn, TransportBody, TransportMessage, TransportSn, close};
 
 use super::account::{self, Account};
 use super::route::Protocol;
@@ -22,8 +22,8 @@ const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// How a handshake ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// With the parameters that the acceptor has agreed to.
-    Opened { ack: Box<InitAck>, user: Option<String> },
+    /// With the parameters that the acceptor has agreed to, and the first sequence numbers of the opener and the acceptor.
+    Opened { ack: Box<InitAck>, user: Option<String>, initial_sns: [Option<TransportSn>; 2] },
     /// The acceptor requires a login, and the opener has none.
     LoginMissing,
     /// The opener has a login, and the acceptor has no access control.
@@ -104,7 +104,14 @@ pub(super) async fn relay(
             open.write(acceptor).await?;
             answer = Frame::read(acceptor).await?;
             match (answer.decode(), user) {
-                (Some(TransportBody::OpenAck(_)), user) => Outcome::Opened { ack: Box::new(ack), user },
+                (Some(TransportBody::OpenAck(opened)), user) => {
+                    let own = if let Some(TransportBody::OpenSyn(syn)) = open.decode() {
+                        Some(syn.initial_sn)
+                    } else {
+                        None
+                    };
+                    Outcome::Opened { ack: Box::new(ack), user, initial_sns: [own, Some(opened.initial_sn)] }
+                }
                 (Some(body), Some(user)) if is_rejection(&body) => Outcome::LoginRejected { user },
                 _ => Outcome::Closed,
             }
@@ -145,10 +152,15 @@ pub(super) async fn log_in_for(
         return Err(io::ErrorKind::ConnectionAborted.into());
     };
     open.ext_auth = login;
+    let initial_sn = open.initial_sn;
     let mut answer = Frame::exchange(TransportBody::OpenSyn(open), acceptor).await?;
     let outcome = if let TransportBody::OpenAck(opened) = &mut answer {
         opened.ext_auth = None;
-        Outcome::Opened { ack: Box::new(ack), user: None }
+        Outcome::Opened {
+            ack: Box::new(ack),
+            user: None,
+            initial_sns: [Some(initial_sn), Some(opened.initial_sn)],
+        }
     } else {
         Outcome::Closed
     };

@@ -16,6 +16,7 @@ mod key_ids;
 mod key_index;
 mod party;
 mod probes;
+mod resumed;
 mod state;
 pub(crate) mod subscriptions;
 #[cfg(test)]

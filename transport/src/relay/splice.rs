@@ -105,12 +105,12 @@ impl<'a> Side<'a> {
 }
 
 /// Completes both handshakes. `lease` is that of the local session, which learns of the transport only after the
-/// remote one has accepted it.
-pub(super) async fn join(local: Side<'_>, remote: Side<'_>, lease: Duration) -> io::Result<()> {
+/// remote one has accepted it. Returns the first sequence number of the remote session.
+pub(super) async fn join(local: Side<'_>, remote: Side<'_>, lease: Duration) -> io::Result<TransportSn> {
     let expected = initial_sn(&local.ack, remote.ack.zid);
     let opened = remote.open(lease, expected).await?;
     match local.open(opened.lease, opened.initial_sn).await?.initial_sn == expected {
-        true => Ok(()),
+        true => Ok(opened.initial_sn),
         false => Err(refused("zenoh chose an unexpected sequence number")),
     }
 }

@@ -263,9 +263,9 @@ impl Shared {
         let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
         let handshake = handshake::relay(init, local, &mut remote, |_| None, report);
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
-            Outcome::Opened { ack, .. } => {
+            Outcome::Opened { ack, initial_sns: [_, initial_sn], .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));
-                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format })
+                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format, initial_sn })
             }
             _ => None,
         };

@@ -66,6 +66,7 @@ mod replace;
 mod replica_moves;
 mod restore;
 mod restored_volume;
+mod resumed_peer;
 mod salvage;
 mod scenarios;
 mod secrets;

@@ -238,11 +238,23 @@ impl Listener {
             }
         };
         let host = address.ip().to_canonical().to_string();
-        let (Outcome::Opened { ack, user }, Some((id, mode))) = (outcome, opener) else {
+        let (Outcome::Opened { ack, user, initial_sns: [initial_sn, _] }, Some((id, mode))) =
+            (outcome, opener)
+        else {
             return Ok((local, None));
         };
         let address = Route { protocol: self.protocol, host, port: address.port(), options: None };
-        Ok((local, Some(Party { id, mode, address, user: user.or(certificate), format: Format::of(&ack) })))
+        Ok((
+            local,
+            Some(Party {
+                id,
+                mode,
+                address,
+                user: user.or(certificate),
+                format: Format::of(&ack),
+                initial_sn,
+            }),
+        ))
     }
 }
 

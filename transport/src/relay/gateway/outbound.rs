@@ -141,9 +141,9 @@ impl Outbound {
         let mut socket = backend.connect().await?;
         let local = Side::begin(&mut socket, Some(&account), &remote.ack).await?;
         let InitAck { zid: id, whatami: mode, .. } = remote.ack;
-        let party =
-            Party { id, mode, address: self.route.clone(), user: None, format: Format::of(&local.ack) };
-        splice::join(local, remote, backend.lease).await?;
+        let format = Format::of(&local.ack);
+        let initial_sn = Some(splice::join(local, remote, backend.lease).await?);
+        let party = Party { id, mode, address: self.route.clone(), user: None, format, initial_sn };
         Ok(Attempt::Opened((stream, expiry), socket, party))
     }
 

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use zenoh::internal::buffers::{HasWriter, Reader, ZSlice};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
 use zenoh_protocol::common::imsg;
-use zenoh_protocol::core::{Bits, Field, Priority};
+use zenoh_protocol::core::{Bits, Field, Priority, Reliability};
 use zenoh_protocol::transport::{
     FragmentHeader, FrameHeader, InitAck, TransportBody, TransportMessage, TransportSn, id,
 };
@@ -63,6 +63,8 @@ pub(super) struct Batch<'a> {
     /// The batch as it was read, with its prefix.
     pub(super) bytes: &'a [u8],
     pub(super) priority: Priority,
+    /// The sequence number of its first frame or fragment, if that is reliable.
+    pub(super) reliable_sn: Option<TransportSn>,
     content: Cow<'a, [u8]>,
 }
 
@@ -82,14 +84,20 @@ impl<'a> Batch<'a> {
             content => Cow::Borrowed(content),
         };
         let (codec, mut unread) = (Zenoh080::new(), &*content);
-        let priority = match content.first().copied().map(imsg::mid) {
-            Some(id::FRAME) => codec.read(&mut unread).map(|it: FrameHeader| it.ext_qos.priority()),
-            Some(id::FRAGMENT) => codec.read(&mut unread).map(|it: FragmentHeader| it.ext_qos.priority()),
+        let reliable = |reliability, sn| (reliability == Reliability::Reliable).then_some(sn);
+        let header = match content.first().copied().map(imsg::mid) {
+            Some(id::FRAME) => codec
+                .read(&mut unread)
+                .map(|it: FrameHeader| (it.ext_qos.priority(), reliable(it.reliability, it.sn))),
+            Some(id::FRAGMENT) => codec
+                .read(&mut unread)
+                .map(|it: FragmentHeader| (it.ext_qos.priority(), reliable(it.reliability, it.sn))),
             // It must not overtake any data.
-            Some(id::CLOSE) => Ok(Priority::Background),
-            _ => Ok(format.control),
+            Some(id::CLOSE) => Ok((Priority::Background, None)),
+            _ => Ok((format.control, None)),
         };
-        Ok(Some(Batch { bytes, priority: priority.map_err(invalid)?, content }))
+        let (priority, reliable_sn) = header.map_err(invalid)?;
+        Ok(Some(Batch { bytes, priority, reliable_sn, content }))
     }
 
     /// Returns the header and the payload of a batch that is a fragment of a larger message.

@@ -21,6 +21,7 @@ use super::farewell::Farewell;
 use super::inspector::{Direction, Inspector, NodeTest};
 use super::key_ids::Renewal;
 use super::party::Party;
+use super::resumed::FirstFrames;
 use super::state::Protection;
 use super::tokens::GRACE_TIME;
 use crate::relay::copy::{self, LINGER};
@@ -83,12 +84,17 @@ pub(in crate::relay) async fn serve(
 impl Connection<'_> {
     async fn inward(&self, mut remote: impl AsyncRead + Unpin, mut local: WriteHalf<'_>) -> io::Result<()> {
         let (mut reader, mut editor) = (BatchReader::default(), Editor::new(self.party.format));
-        let mut state = Direction::default();
+        let (mut state, mut first, opened) =
+            (Direction::default(), FirstFrames::of(self.party), Instant::now());
         let copying = async {
             while let Some(read) = reader.read(&mut remote).await {
                 self.is_active.store(true, Ordering::Relaxed);
                 let (mut unread, mut edited) = (read, None);
                 while let Some(batch) = Batch::take(&mut unread, self.party.format)? {
+                    // Nodes close such connections themselves.
+                    if first.is_resumed(&batch, || opened.elapsed()) && !self.inspector.is_node() {
+                        return self.ignore(&mut remote).await;
+                    }
                     if self.evicted.is_cancelled() {
                         self.farewell.lock().unpoisoned().receive(&batch)?;
                     }
@@ -119,6 +125,13 @@ impl Connection<'_> {
             tracing::debug!(address = %self.party.address, %error, "closing a connection");
         }
         local.shutdown().await
+    }
+
+    /// Discards what a [resumed](super::resumed) connection sends, until the party closes it or its lease expires.
+    async fn ignore(&self, remote: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+        let Party { id, address, user, .. } = self.party;
+        tracing::warn!(%id, %address, user, "ignoring a peer that continues a closed connection; its plain puts are lost until it reconnects");
+        tokio::io::copy(remote, &mut tokio::io::sink()).await.map(drop)
     }
 
     /// Delays a liveliness query while zenoh lacks the tokens of a connection that is being renewed.

@@ -14,6 +14,7 @@ use super::batch::{Batch, Format};
 use super::budget::{Budget, Usage, choose};
 use super::editor::Editor;
 use super::key_ids::{KeyIds, Renewal};
+use super::resumed::FirstFrames;
 
 const MIB: usize = 1 << 20;
 /// Without priorities, so that the editor sees samples.
@@ -85,6 +86,20 @@ fn only_whole_samples_that_allow_it_are_dropped() {
             assert_eq!(backlog.bytes(), if is_dropped { 0 } else { bytes.len() }, "{congestion:?} {size}");
         }
     }
+}
+
+#[test]
+fn a_connection_is_resumed_if_a_priority_does_not_begin_with_the_announced_number() {
+    let is_resumed = |frames: &[(Priority, u32)], seconds| {
+        let mut first = FirstFrames::new(Some(7));
+        let bytes = frames
+            .iter()
+            .flat_map(|(priority, sn)| framed(*sn, *priority, sample(1, CongestionControl::Block)));
+        batches(&Vec::from_iter(bytes)).any(|batch| first.is_resumed(&batch, || Duration::from_secs(seconds)))
+    };
+    assert!(!is_resumed(&[(Priority::Control, 7), (Priority::Control, 9), (Priority::Data, 7)], 0));
+    let resumed = [(Priority::RealTime, 7), (Priority::Data, 8)];
+    assert!(is_resumed(&resumed, 1) && !is_resumed(&resumed, 60));
 }
 
 #[test]
