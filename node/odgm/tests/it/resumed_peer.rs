@@ -27,7 +27,7 @@ fn forward(listener: &TcpListener, node: &str, is_resumed: bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_puts_of_a_peer_that_continues_a_closed_transport_are_not_stored() {
     const WARNING: &str = "ignoring a peer that continues a closed connection";
-    let node = Node::start();
+    let node = Node::start_with(None, &["zenoh.relay_tcp=true"]);
     let mut peers = Vec::new();
     for (key, is_resumed) in [("resumed", true), ("new", false)] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
