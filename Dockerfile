@@ -1,5 +1,5 @@
 # The image of the Helm chart: docker build -t odgm:0.5.0 .
-FROM rust:1.91-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /odgm
 COPY . .
 RUN cargo build --profile dist --locked -p odgm && mkdir /data

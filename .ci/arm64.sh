@@ -11,13 +11,9 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 
 debian aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/include/stdio.h:libc6-dev-arm64-cross \
     qemu-aarch64:qemu-user
-# Without `rustup target add`, the compiler and its standard library come from conda-forge.
-if [[ ! -d $(rustc --print sysroot)/lib/rustlib/$triple ]]; then
-    conda_forge rust-aarch64 rust=1.94.0 "rust-std-$triple=1.94.0"
-    export RUSTC=$tools/rust-aarch64/bin/rustc CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
-fi
+[[ -d $(rustc --print sysroot)/lib/rustlib/$triple ]] || cross_compiler "$triple"
 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
-    cargo build --locked --profile "$profile" --target "$triple" -p odgm
+    cargo build --locked "${cross_flags[@]}" --profile "$profile" --target "$triple" -p odgm
 built=$target/$triple/${profile/#dev/debug}/odgm
 
 ODGM=$native ODGM_ARM64=$built python3 -m pytest -q node/tests/test_arm64.py

@@ -24,6 +24,17 @@ conda_forge() {
         micromamba create --quiet --yes --prefix "$tools/$1" --channel conda-forge "${@:2}"
 }
 
+# cross_compiler TARGET: for a machine without `rustup target add`, selects the newest compiler for which conda-forge has
+# the standard library of the target. It can be older than `rust-version`, so cargo needs the flags in `cross_flags`.
+cross_flags=()
+cross_compiler() {
+    conda_forge "rust-$1" rust "rust-std-$1"
+    export RUSTC=$tools/rust-$1/bin/rustc "CARGO_TARGET_$(uname -m | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER=cc"
+    # shellcheck disable=SC2034 # The scripts that source this file read it.
+    cross_flags=(--ignore-rust-version)
+    echo "compiling for $1 with $("$RUSTC" --version)"
+}
+
 # program NAME PACKAGE: puts a program on the PATH, unless the machine has it.
 program() {
     if ! command -v "$1" >/dev/null; then

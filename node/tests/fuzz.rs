@@ -9,7 +9,7 @@ mod targets;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::targets::{ADMIN, BACKUP, IMPORT, REQUEST, ROS, STATE, TARGETS, Target};
 

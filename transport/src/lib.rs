@@ -12,6 +12,7 @@
 
 pub mod bandwidth;
 pub mod cores;
+pub mod crypto;
 pub mod endpoint;
 pub mod error;
 mod features;

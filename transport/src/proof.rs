@@ -1,7 +1,7 @@
 //! Challenge-response proofs that a peer knows the cluster secret. Challenges are fresh, so a proof cannot be
 //! replayed.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use crate::secrets::Secrets;

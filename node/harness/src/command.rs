@@ -11,11 +11,11 @@ pub fn program() -> PathBuf {
     named.map_or_else(built, PathBuf::from)
 }
 
-/// Returns the binary next to the running program, or next to the `deps` directory that holds the tests.
+/// Returns the binary next to the running program, or the nearest one above it: cargo keeps tests in subdirectories.
 fn built() -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps")).unwrap();
-    folder.join("odgm")
+    let mut candidates = own.ancestors().skip(1).map(|folder| folder.join("odgm"));
+    candidates.find(|program| program.is_file()).unwrap_or_else(|| own.with_file_name("odgm"))
 }
 
 /// Runs `odgm` to completion.

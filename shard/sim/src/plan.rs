@@ -6,7 +6,7 @@ use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::planted::Bug;
 use odgm_shard_server::replication::raft::{RaftShardOptions, ReadMode};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fault_kind::Kind;
 

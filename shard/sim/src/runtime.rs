@@ -14,8 +14,8 @@ use odgm_shard_server::runtime::{JoinError, Runtime, ntp64};
 use odgm_transport::timer::{BoxFuture, Timer};
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
-use rand_of_openraft::SeedableRng;
-use rand_of_openraft::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 
 use super::life::{self, Life};

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::{Arc, MutexGuard};
 
 use rand::SeedableRng;
-use rand::rngs::StdRng;
+use rand::rngs::Xoshiro256PlusPlus;
 
 use self::file::{SimFile, SimLock};
 use self::inode::Inode;
@@ -37,7 +37,7 @@ impl SimDisk {
     pub fn new(seed: u64) -> Self {
         SimDisk {
             state: Shared::new(State {
-                rng: StdRng::seed_from_u64(seed),
+                rng: Xoshiro256PlusPlus::seed_from_u64(seed),
                 inodes: BTreeMap::new(),
                 next_inode: 1,
                 dirs: BTreeSet::new(),

@@ -95,13 +95,13 @@ fn child() {
     }
     std::thread::scope(|threads| {
         threads.spawn(|| {
-            for round in 0.. {
+            for round in 0..u64::MAX {
                 store.checkpoint(&dir.join(format!("checkpoint-{from}-{round}"))).unwrap();
                 store.flush().unwrap();
             }
         });
         let mut out = std::io::stdout();
-        for n in from + 1.. {
+        for n in from + 1..u64::MAX {
             let durability = if n % 8 == 0 { Durability::Now } else { Durability::Later };
             write(&*store, n, durability);
             writeln!(out, "acknowledged {}", if is_behind { n / 8 * 8 } else { n }).unwrap();

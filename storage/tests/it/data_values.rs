@@ -13,7 +13,7 @@ use odgm_storage::data::{
     WriteBatch,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use crate::data::engine;
 

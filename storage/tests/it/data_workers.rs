@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use odgm_storage::data::fjall::FjallData;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::child;
 use crate::data::engine;

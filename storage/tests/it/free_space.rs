@@ -18,7 +18,7 @@ use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk, SimDisk};
 use odgm_storage::log::suite::entry;
 use odgm_storage::log::{AppendLogOptions, GroupId, wait_durable};
 use odgm_storage::{Error, Result};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::data_full::SmallDisk;
 use crate::skip::skip;

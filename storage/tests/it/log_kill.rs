@@ -52,7 +52,7 @@ fn child(dir: &Path, open: Open) {
             let group = log.group(GroupId(id)).unwrap();
             scope.spawn(move || {
                 let mut term = group.state().last.map_or(1, |last| last.term + 1);
-                for turn in 0u64.. {
+                for turn in 0..u64::MAX {
                     let next = group.state().last.map_or(0, |last| last.index + 1);
                     let new: Vec<_> = (next..next + 1 + (id + turn) % 4)
                         .map(|index| entry(term, index, &payload(id, term, index)))

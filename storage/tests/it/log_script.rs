@@ -12,7 +12,7 @@ use odgm_storage::log::{
     AppendLog, AppendLogOptions, AppendOnlyLogStorage, Durable, GroupId, LogEntry, LogPosition, SyncPolicy,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(crate) const DIR: &str = "/data/log";
 

@@ -12,7 +12,7 @@ use odgm_storage::snapshot::{
 };
 use odgm_storage::{Error, Result};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A store operation. A snapshot is identified by its index, which also determines its content.
 #[derive(Debug, Clone, Copy)]

@@ -3,7 +3,7 @@
 //! This module does no I/O. Decoding never copies a body and never panics.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use uuid::Uuid;
 

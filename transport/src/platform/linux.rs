@@ -79,12 +79,12 @@ pub fn limit_unacknowledged(socket: &SockRef<'_>, time: Duration) -> io::Result<
     socket.set_tcp_user_timeout(Some(time))
 }
 
-/// Disables transparent huge pages for this process. Other systems have none.
+/// Lets this process, and the programs that it runs, use transparent huge pages again. Other systems have none.
 ///
 /// # Errors
 /// Fails if the kernel lacks the option.
-pub fn disable_huge_pages() -> io::Result<()> {
-    Ok(rustix::thread::disable_transparent_huge_pages(true)?)
+pub fn allow_huge_pages() -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(false)?)
 }
 
 /// Returns a path that runs this program. On Linux, it does so even after the program's file was replaced.

@@ -3,7 +3,7 @@
 //! `InitSyn` offers a login, `InitAck` carries a nonce, and `OpenSyn` has the user and an HMAC of the password with the
 //! nonce as its key (zenoh-transport, unicast/establishment/ext/auth/usrpwd.rs).
 
-use hmac::{Hmac, Mac};
+use hmac::{KeyInit, Mac, SimpleHmac};
 use sha3::Sha3_256;
 use zenoh::internal::buffers::{HasReader, HasWriter, ZBuf};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
@@ -36,7 +36,7 @@ impl Account {
     /// Returns the extension of the `OpenSyn` that follows `ack`, or `None` if that requests no login.
     pub(super) fn answer(&self, ack: &InitAck) -> Option<Auth> {
         let ZExtBody::Z64(nonce) = unpack(ack.ext_auth.as_ref()?)? else { return None };
-        let mac = Hmac::<Sha3_256>::new_from_slice(&nonce.to_le_bytes()).ok()?;
+        let mac = SimpleHmac::<Sha3_256>::new_from_slice(&nonce.to_le_bytes()).ok()?;
         encode(self.user.as_bytes(), &mac.chain_update(&self.password).finalize().into_bytes())
     }
 }

@@ -102,7 +102,7 @@ impl ServerTls {
         let issued =
             chain.iter().filter_map(parse).map(|parsed| parsed.validity().not_before.timestamp()).max();
         let issued = UnixTime::since_unix_epoch(seconds(issued.unwrap_or_default()));
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = crate::crypto::provider().signature_verification_algorithms.all;
         let first = ParsedCertificate::try_from(first)?;
         verify_server_cert_signed_by_trust_anchor(&first, &roots, intermediates, issued, algorithms)
     }

@@ -40,7 +40,7 @@ impl NodeKeys {
             issuers.add(certificate.clone())?;
             keys.subjects.extend(issuers.subjects());
             if keys.own.is_none() {
-                let provider = rustls::crypto::ring::default_provider();
+                let provider = crate::crypto::provider();
                 let own = CertifiedKey::from_der(vec![certificate], PrivateKeyDer::Pkcs8(key), &provider)?;
                 keys.own = Some(Arc::new(own));
             }
@@ -126,7 +126,7 @@ impl<V: ?Sized> Verifier<V> {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    crate::crypto::provider().signature_verification_algorithms
 }
 
 /// The methods common to both rustls verifier traits. They verify that the peer holds the private key of its

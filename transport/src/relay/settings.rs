@@ -108,7 +108,7 @@ impl KeyPair {
     pub(super) fn parse(&self) -> Result<CertifiedKey> {
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes)
             .map_err(|_| invalid(&self.key.source, "contains no unencrypted private key in PEM format"))?;
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crate::crypto::provider();
         CertifiedKey::from_der(self.chain.certificates()?, key, &provider).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 invalid(&self.key.source, &format!("does not belong to {}", self.chain.source))

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
@@ -29,7 +28,7 @@ pub(super) fn server(options: &SessionOptions) -> Result<ServerConfig> {
         true => &[&rustls::version::TLS13],
         false => rustls::DEFAULT_VERSIONS,
     };
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(crate::crypto::provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_protocol_versions(versions).map_err(unusable)?;
     let builder = if options.is_between_nodes() {
@@ -60,7 +59,7 @@ pub(super) fn client(options: &SessionOptions) -> Result<ClientConfig> {
         Err(error) => return Err(error),
     };
     let checks_name = flag(options, "verify_name_on_connect") != Some(false);
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crate::crypto::provider()));
     let mut config = builder
         .with_safe_default_protocol_versions()
         .map_err(unusable)?
@@ -76,7 +75,8 @@ type ConfiguredClient = (Arc<dyn ServerCertVerifier>, Option<Arc<rustls::sign::C
 
 fn configured_client(options: &SessionOptions) -> Result<ConfiguredClient> {
     let roots = trusted_roots(Pem::read(options, AUTHORITIES)?.as_ref())?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crate::crypto::provider()));
     let own =
         if flag(options, "enable_mtls") == Some(true) { KeyPair::read(options, CONNECT)? } else { None };
     Ok((verifier.build().map_err(unusable)?, own.map(|pair| pair.parse()).transpose()?.map(Arc::new)))

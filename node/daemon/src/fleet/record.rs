@@ -1,5 +1,6 @@
 //! What the site keeps of a report. A record is bounded, has no secret, and its displayed texts are single lines.
 
+use odgm_shard_protocol::model::file;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::fleet::{AS_LOGIN, MAX_KEYS, MAX_PROBLEM_CHARS, Report};
 use odgm_shard_protocol::protocol::{Code, Refusal};
@@ -162,7 +163,7 @@ fn is_hash(text: &str) -> bool {
 }
 
 pub(super) fn hash(text: &str) -> String {
-    let mut digits = format!("{:x}", Sha256::digest(text));
+    let mut digits = file::Sha256(Sha256::digest(text).into()).to_string();
     digits.truncate(DIGITS);
     digits
 }

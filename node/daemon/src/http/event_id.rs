@@ -50,7 +50,7 @@ pub(super) fn decode_id(id: &str) -> Option<Places> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -14,7 +14,7 @@ use odgm_checker::coordination::{Observation, Write};
 use odgm_shard_client::{self as client, ClientError, Collection};
 use odgm_shard_protocol::protocol::Code;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::connection::Connection;
 use super::worker::Shared;

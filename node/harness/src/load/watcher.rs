@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use odgm_shard_client::{ClientError, Event, GridClient, Seen};
 use odgm_shard_protocol::object::Partition;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use super::connection::Connection;

@@ -9,7 +9,7 @@ use odgm_checker::history::{Action, Answer, Operation, Wanted};
 use odgm_shard_client::{Acknowledged, ClientError, Consistency, GridClient, Put, PutCondition};
 use odgm_shard_protocol::protocol::{Code, Effect};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use super::connection::Connection;

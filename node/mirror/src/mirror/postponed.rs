@@ -144,7 +144,7 @@ mod tests {
     use odgm_shard_protocol::model::series::name;
     use odgm_shard_protocol::object::Value;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

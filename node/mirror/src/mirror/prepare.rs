@@ -117,11 +117,12 @@ pub(super) async fn prepare(
 async fn report_wait(inspected: &Inspected, plan: &Plan<'_>) -> Infallible {
     let Inspected { source, target, earlier, is_own, .. } = inspected;
     let is_robot = plan.driver.node.is_some() && !plan.subset.is_whole() && target.identity.tag.is_some();
-    if !is_robot || earlier.is_some() || *is_own {
-        return std::future::pending().await;
+    if is_robot && earlier.is_none() && !*is_own {
+        tokio::time::sleep(USUAL_WAIT).await;
+        Reporter { robot: source, site: target, direction: "up", driver: plan.driver }.repeat().await
+    } else {
+        std::future::pending().await
     }
-    tokio::time::sleep(USUAL_WAIT).await;
-    Reporter { robot: source, site: target, direction: "up", driver: plan.driver }.repeat().await
 }
 
 async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> Result<Inspected, Problem> {

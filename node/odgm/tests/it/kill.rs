@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use odgm_harness::load::{Load, LoadOptions};
 use odgm_harness::{Cluster, Setup, collection};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::plain_client::sized;
 

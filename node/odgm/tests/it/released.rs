@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use odgm_harness::clock::WallClocks;
 use odgm_harness::{Cluster, Setup};
+use odgm_shard_protocol::model::file;
 use odgm_shard_protocol::protocol::attachment::Attachment;
 use odgm_shard_server::runtime::{Runtime, TokioRuntime};
 use serde_json::{Value, json};
@@ -265,7 +266,7 @@ fn object_and_entry(key: &str) -> (&str, &str) {
 
 fn bytes(bytes: &[u8]) -> String {
     if bytes.len() > SHOWN_BYTES {
-        return format!("{} bytes, sha256 {:x}", bytes.len(), Sha256::digest(bytes));
+        return format!("{} bytes, sha256 {}", bytes.len(), file::Sha256(Sha256::digest(bytes).into()));
     }
     BASE64_STANDARD.encode(bytes)
 }

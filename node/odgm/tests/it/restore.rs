@@ -10,7 +10,7 @@ use odgm::GridClient;
 use odgm::client::copy::{CopyOptions, Loader, Write};
 use odgm::object::Value;
 use odgm_harness::{Cluster, Node, Setup, collection, eventually, key, odgm, program, stderr};
-use rand::RngCore;
+use rand::Rng;
 
 use crate::zenoh_client::{ask, session};
 

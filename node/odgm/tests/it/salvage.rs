@@ -14,7 +14,7 @@ use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object;
 use rand::distr::Alphanumeric;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 pub(crate) type Objects = BTreeMap<String, String>;

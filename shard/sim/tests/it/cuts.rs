@@ -25,7 +25,7 @@ use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
 use odgm_transport::sim::{Faults, SimNetwork};
 use openraft_rt::{AsyncRuntime, Instant};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 /// Several groups, because they share the node heartbeats.

@@ -1,5 +1,6 @@
 //! The type hash RIHS01: the SHA-256 of a JSON description of the names and types of all fields.
 
+use odgm_shard_protocol::model::file;
 use sha2::{Digest, Sha256};
 
 use super::layout::Layout;
@@ -25,7 +26,7 @@ impl Dialect {
         let own = self.message(layout, &layout.root);
         let nested = Vec::from_iter(layout.nested().map(|name| self.message(layout, name))).join(", ");
         let json = format!(r#"{{"type_description": {own}, "referenced_type_descriptions": [{nested}]}}"#);
-        format!("RIHS01_{:x}", Sha256::digest(json))
+        format!("RIHS01_{}", file::Sha256(Sha256::digest(json).into()))
     }
 
     fn message(self, layout: &Layout, name: &TypeName) -> String {

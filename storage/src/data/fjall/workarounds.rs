@@ -1,7 +1,7 @@
 //! Everything that relies on undocumented behavior of fjall: its hidden API, its file formats and its defects.
 //! The log on fjall uses this module too.
 //!
-//! Each module names its cause in the source of fjall 3.1.13 or lsm-tree 3.1.10, and has a test that fails if
+//! Each module names its cause in the source of fjall 3.1.14 or lsm-tree 3.1.14, and has a test that fails if
 //! that behavior changes. The version of fjall is pinned. After an upgrade, a failing test means that its
 //! workaround must be adapted, or is no longer needed.
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use rand::Rng;
-use rand::rngs::StdRng;
+use rand::RngExt;
+use rand::rngs::Xoshiro256PlusPlus;
 
 use super::inode::Inode;
 use super::state::{Shared, State, eio};
@@ -29,7 +29,7 @@ impl SimFile {
         &self,
         operation: &'static str,
         grow_to: usize,
-        change: impl FnOnce(&mut Inode, Option<&mut StdRng>),
+        change: impl FnOnce(&mut Inode, Option<&mut Xoshiro256PlusPlus>),
     ) -> Result<()> {
         let mut state = self.disk.lock();
         if state.boot != self.boot {

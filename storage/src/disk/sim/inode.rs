@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
-use rand::rngs::StdRng;
+use rand::RngExt;
+use rand::rngs::Xoshiro256PlusPlus;
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
@@ -38,7 +38,7 @@ impl Inode {
 
     /// Each page written since the last sync keeps a random prefix of its writes. One page in four is torn,
     /// keeping a random subset of the sectors.
-    pub(super) fn crash(&mut self, rng: &mut StdRng) {
+    pub(super) fn crash(&mut self, rng: &mut Xoshiro256PlusPlus) {
         if self.durable.len() != self.cached.len() && rng.random() {
             self.durable.resize(self.cached.len(), 0);
         }

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use rand::Rng;
-use rand::rngs::StdRng;
+use rand::RngExt;
+use rand::rngs::Xoshiro256PlusPlus;
 
 use super::inode::Inode;
 use super::names::NameChange;
@@ -42,7 +42,7 @@ impl Shared {
 
 #[derive(Debug, Clone)]
 pub(super) struct State {
-    pub(super) rng: StdRng,
+    pub(super) rng: Xoshiro256PlusPlus,
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) next_inode: u64,
     pub(super) dirs: BTreeSet<PathBuf>,

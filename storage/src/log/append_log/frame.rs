@@ -99,7 +99,7 @@ impl Slot {
     }
 
     /// `bytes` must be [`SLOT`] bytes long.
-    fn decode(bytes: &[u8]) -> Slot {
+    fn decode(bytes: &[u8; SLOT]) -> Slot {
         Slot { group: GroupId(u64_at(bytes, 0)), term: u64_at(bytes, 8) }
     }
 
@@ -238,7 +238,7 @@ impl FrameHeader {
             body_checksum: u64_at(header, 72),
             body_bytes,
             flags: u32_at(header, 84),
-            slots: header[FRAME_HEADER..].chunks_exact(SLOT).map(Slot::decode).collect(),
+            slots: header[FRAME_HEADER..].as_chunks().0.iter().map(Slot::decode).collect(),
             checksum,
         })
     }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use odgm_shard_client::{ClientError, Collection, GridClient, Result};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Congestion, Priority, Sample};
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -69,7 +69,7 @@ impl Fleet {
 }
 
 async fn dispatch(orders: &Collection<'_>) {
-    for number in 1_u64.. {
+    for number in 1..u64::MAX {
         let place = Place { x: rand::rng().random_range(0..=EDGE), y: rand::rng().random_range(0..=EDGE) };
         let order = orders.put(&format!("order{number}"), json!(place).to_string());
         if let Err(error) = order.encoding(JSON).ttl(ORDER_TTL).await {

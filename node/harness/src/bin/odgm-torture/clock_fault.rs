@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use odgm_harness::key;
 use odgm_shard_client::{Consistency, GridClient, Put};
 use odgm_shard_protocol::object::CollectionName;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::grid::EXPIRING;
 use crate::nemesis::{Nemesis, RECOVERY};

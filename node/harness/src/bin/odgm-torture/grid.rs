@@ -12,7 +12,7 @@ use odgm_shard_client::{GridClient, Put, PutCondition};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_transport::login::Login;
-use rand::RngCore;
+use rand::Rng;
 
 use crate::disk::Disk;
 

@@ -9,7 +9,7 @@ use odgm_transport::session::Call;
 use odgm_transport::tcp_proxy::TcpProxy;
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::fault::Kind;
 use crate::grid::BULK;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use odgm_harness::load::Shared;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::fault::Kind;
 use crate::grid::Grid;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use odgm_harness::load::COORDINATION_COLLECTIONS;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::fault::Kind;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::fault::Kind;
 use crate::nemesis::Nemesis;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use odgm_checker::coordination::{Attempt, Observation};
 use odgm_shard_client::{self as client, Claim};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Coordinator, QUEUES};
 

@@ -3,7 +3,7 @@
 use odgm_checker::coordination::Observation;
 use odgm_shard_client::{self as client, Collection};
 use odgm_transport::session::{Congestion, Priority, Sample};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Coordinator, SAMPLES};
 

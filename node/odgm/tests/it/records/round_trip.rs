@@ -6,7 +6,7 @@ use odgm_shard_client::copy::{CopyOptions, Loader, Write};
 use odgm_shard_protocol::object::Value;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::contents::{assert_equal, contents, save};

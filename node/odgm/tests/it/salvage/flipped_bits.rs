@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use odgm_harness::{Node, until};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Objects, copy, files, objects, read, repair, settle, write};
 

@@ -9,7 +9,7 @@ use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::{IndexSource, IndexSpec, Settings};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

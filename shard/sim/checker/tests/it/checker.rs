@@ -177,7 +177,7 @@ fn a_history_round_trips_through_a_file() {
 /// start and end.
 fn atomic(seed: u64, operations: u64, unknown: bool) -> Vec<Operation> {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let mut random = StdRng::seed_from_u64(seed);
     let (mut present, mut revision) = (None::<(String, u64)>, 0);
     let mut history = Vec::new();

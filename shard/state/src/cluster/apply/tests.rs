@@ -1,6 +1,6 @@
 use odgm_shard_protocol::object::NodeId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::fields::{Fields, split};

@@ -63,10 +63,11 @@ impl ValueFile {
         let end = size.saturating_sub(8);
         let bytes = read_range(&self.path, end, 8)?.as_slice().try_get_u64_le().unwrap_or(0);
         let Some(start) = end.checked_sub(bytes) else { return Ok(Vec::new()) };
-        let item = |mut item: &[u8]| {
+        let item = |item: &[u8; ITEM_BYTES]| {
+            let mut item = item.as_slice();
             (Origin { file: item.get_u64_le(), offset: item.get_u64_le() }, item.get_u64_le())
         };
-        Ok(read_range(&self.path, start, bytes as usize)?.chunks_exact(ITEM_BYTES).map(item).collect())
+        Ok(read_range(&self.path, start, bytes as usize)?.as_chunks().0.iter().map(item).collect())
     }
 
     fn read_stored(&self, offset: u64, bytes: u32, into: &mut Vec<u8>) -> Result<()> {
@@ -106,7 +107,7 @@ pub(super) fn unpack(reference: Reference, bytes: &mut Vec<u8>, start: usize) ->
     if reference.stored_bytes < reference.bytes {
         let packed = bytes.split_off(start);
         bytes.resize(start + reference.bytes as usize, 0);
-        if lz4_flex::decompress_into(&packed, &mut bytes[start..]).is_err() {
+        if lz4_flex::block::decompress_into(&packed, &mut bytes[start..]).is_err() {
             return false;
         }
     }
@@ -147,7 +148,7 @@ impl FileWriter {
     /// Appends a payload, compressed if that saves an eighth.
     pub(super) fn add(&mut self, payload: &[u8], checksum: u64) -> Result<Reference> {
         self.packed.resize(lz4_flex::block::get_maximum_output_size(payload.len()), 0);
-        let stored = match lz4_flex::compress_into(payload, &mut self.packed) {
+        let stored = match lz4_flex::block::compress_into(payload, &mut self.packed) {
             Ok(bytes) if bytes < payload.len() / 8 * 7 => &self.packed[..bytes],
             _ => payload,
         };

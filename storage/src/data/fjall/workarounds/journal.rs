@@ -182,7 +182,8 @@ fn items(batch: &[u8]) -> impl Iterator<Item = Item> {
         let key_end = at + 21 + usize::from(u16::from_le_bytes(array(batch, at + 11)?));
         let end = key_end + u32::from_le_bytes(array(batch, at + 17)?) as usize;
         let (key, stored) = (batch.get(at + 21..key_end)?, batch.get(key_end..end)?);
-        let value = if codec == 0 { stored.to_vec() } else { lz4_flex::decompress(stored, length).ok()? };
+        let value =
+            if codec == 0 { stored.to_vec() } else { lz4_flex::block::decompress(stored, length).ok()? };
         at = end;
         Some(Item {
             tree: u64::from_le_bytes(tree),

@@ -157,7 +157,7 @@ pub(super) fn newest(rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Ro
 mod tests {
     use bytes::Bytes;
     use fjall::{AbstractTree, Readable};
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::super::tables::{self, Atomicity};
     use super::super::{fixture, samples};
@@ -167,7 +167,7 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    fn flush(trees: &Trees, model: &mut Model, dice: &mut impl Rng) {
+    fn flush(trees: &Trees, model: &mut Model, dice: &mut impl RngExt) {
         let mut changes: [imbl::OrdMap<Bytes, Option<Bytes>>; 4] = Default::default();
         for _ in 0..dice.random_range(1..40) {
             let key = vec![dice.random()];

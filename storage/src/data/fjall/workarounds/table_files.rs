@@ -208,7 +208,8 @@ impl TableFile {
         (is_sound(&stored) || one_bit(&mut stored, is_sound)).then_some(())?;
         // Only the table's metadata names the compression, but plain rows are no valid LZ4 of their own length.
         let length = header.uncompressed_length as usize;
-        let unpacked = lz4_flex::decompress(&stored, length).ok().filter(|bytes| bytes.len() == length);
+        let unpacked =
+            lz4_flex::block::decompress(&stored, length).ok().filter(|bytes| bytes.len() == length);
         let data = unpacked.or_else(|| (stored.len() == length).then_some(stored))?;
         let block = DataBlock::new(Block { header, data: data.into() });
         let row = |item: lsm_tree::InternalValue| Version {

@@ -155,7 +155,7 @@ fn pointers(mut undo: Vec<u8>) -> Option<Vec<(u64, Vec<u8>)>> {
         undo.split_last_chunk().is_some_and(|(records, sum)| xxh3_64(records) == u64::from_le_bytes(*sum))
     };
     (is_sound(&undo) || undo.len() == 4 * RECORD_BYTES + 8 && one_byte(&mut undo, is_sound)).then_some(())?;
-    let records = undo.chunks_exact(RECORD_BYTES).filter_map(<[u8]>::split_first_chunk);
+    let records = undo.as_chunks::<RECORD_BYTES>().0.iter().filter_map(|record| record.split_first_chunk());
     Some(records.map(|(tree, pointer)| (u64::from_le_bytes(*tree), pointer.to_vec())).collect())
 }
 

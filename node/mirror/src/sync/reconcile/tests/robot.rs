@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt;
 use odgm_shard_protocol::model::clock::unix_ms;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
-use rand::Rng;
+use rand::RngExt;
 use uuid::Uuid;
 
 use super::world::{Fault, KEYS, SITE, World, killed};

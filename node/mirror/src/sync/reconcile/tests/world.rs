@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odgm_shard_protocol::object::{ObjectKey, Value};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use uuid::Uuid;
 

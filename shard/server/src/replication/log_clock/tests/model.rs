@@ -3,7 +3,7 @@
 //! *Steady time* is log time without its steps. A TTL is exact if steady time advances as real time does.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{HOUR, NOW, SECOND};
 use crate::cluster::program::RECORDED_STEPS;

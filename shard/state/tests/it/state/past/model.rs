@@ -14,7 +14,7 @@ use odgm_shard_state::state::{
 };
 use odgm_storage::data::ApplicationDataStorage;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{KEEP, keep, retain};
 use crate::state::model::rows;
