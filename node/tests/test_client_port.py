@@ -87,6 +87,26 @@ def test_readers_beyond_the_budget_get_an_error_instead_of_making_others_wait(cl
         assert set(map(tuple, results)) == {(7 * MIB,), (b"Timeout",)}
 
 
+@pytest.mark.parametrize("leaving", ["closes", "vanishes"])
+def test_a_subscriber_that_leaves_during_a_large_sample_does_not_stall_its_publisher(tmp_path, leaving):
+    node = Node(tmp_path)
+    patient = {"queue/congestion_control/block/wait_before_close": 600_000_000}
+    node.config["zenoh"] |= {"relay_tcp": True, "config": {"transport/link/tx": patient}}
+    with running([node]), connect(node.endpoint) as writer, closing(Proxy(node)) as wire:
+        await_put(writer)
+        for _ in range(20):
+            with connect(wire.endpoint) as reader:
+                samples = reader.declare_subscriber("video", zenoh.handlers.RingChannel(1))
+                await_put(reader)
+                for _ in range(3):
+                    writer.put("video", bytes(4 * MIB), congestion_control=zenoh.CongestionControl.BLOCK)
+                samples.recv()
+                if leaving == "vanishes":
+                    with wire.cut():
+                        reader.close()
+            assert succeeds(writer, "odgm/@cmd/default/*/key?op=put", "value", DEADLINE)
+
+
 def end_subscriptions(session, count):
     for number in range(count):
         session.declare_subscriber(f"odgm/@ev/default/0/{number // 900}/{number // 30 % 30}/{number % 30}").undeclare()

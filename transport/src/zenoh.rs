@@ -40,7 +40,7 @@ pub use self::replies::ReplyStats;
 use self::workarounds::dialing::{Dialer, is_dialed_by_zenoh};
 use self::workarounds::follower::{Follower, is_same, replacement, sibling};
 use self::workarounds::large::LargeSamples;
-use self::workarounds::links::TransportGuard;
+use self::workarounds::links::{TransportGuard, was_accepted};
 use self::workarounds::presence;
 pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
 pub(crate) use self::workarounds::time_range::parse as parse_time_range;
@@ -160,17 +160,19 @@ impl ZenohSession {
         let Some(socket) = self.socket.clone() else { return };
         let lease_ms = *self.runtime.config().lock().transport().link().tx().lease();
         let own = u128::from_le_bytes(self.session.zid().to_le_bytes());
-        let [links, nodes, closing] = [&self.links; 3].map(Arc::clone);
+        let [links, nodes, closing, lost] = [&self.links; 4].map(Arc::clone);
+        let listens = Arc::new(self.runtime.get_locators());
         gateway.forward_to(Backend {
             socket,
             admission,
             origins: self.tunnels.origins().clone(),
             lease: Duration::from_millis(lease_ms),
             is_connected: Box::new(move |id| links.is_connected(u128::from_le_bytes(id.to_le_bytes()))),
-            released: Box::new(move |id| {
-                let closing = closing.clone();
-                Box::pin(async move { closing.await_release(id).await })
+            has_room: Box::new(move |id| {
+                let (closing, listens) = (closing.clone(), listens.clone());
+                Box::pin(async move { closing.await_room(id, |link| was_accepted(&listens, link)).await })
             }),
+            has_just_lost: Box::new(move |id| lost.has_just_lost(id)),
             is_node: Box::new(move |id| {
                 let id = u128::from_le_bytes(id.to_le_bytes());
                 [id, sibling(id)].into_iter().any(|id| is_same(id, own) || nodes.leader_has(id) == Some(true))
@@ -299,6 +301,12 @@ impl ZenohSession {
     /// Only the first call has an effect.
     pub fn hold_peers_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
         self.links.hold_while(condition);
+    }
+
+    /// While `condition` is true, the followers of this session probe their new connections with other nodes, and reopen
+    /// those that answer nothing, as can happen with a node of 0.1.0. Only the first call has an effect.
+    pub fn probe_nodes_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        self.links.suspects_mute.get_or_init(|| Box::new(condition));
     }
 
     /// Notifies whenever a router connects. Only the first call has an effect.

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import time
 from pathlib import Path
 
 import odgm
@@ -44,6 +45,20 @@ def test_a_grid_leaves_a_silent_node_but_not_a_slow_link(sanitizer: str, tmp_pat
             assert [cpp("increment", key="n"), cpp("next")] == [1, ["n", "1"]]
             assert [cpp("increment", key="n"), cpp("next")] == [2, ["n", "2"]]
             assert cpp("release", id="a")
+
+
+@pytest.mark.parametrize("sanitizer", SANITIZERS)
+def test_a_grid_returns_after_connections_that_closed_as_soon_as_they_opened(sanitizer: str, tmp_path: Path) -> None:
+    with running([Node(tmp_path)]) as [node], contextlib.closing(Proxy(node)) as proxy, Driver(sanitizer) as cpp:
+        cpp.connect(proxy.endpoint, "default")
+        cpp("watch", pattern="n", initial=False)
+        for count in 1, 2:
+            with proxy.cut():
+                proxy.closes_after_handshake = True
+            # With each of these connections, zenoh may stop redialing.
+            time.sleep(2)
+            proxy.closes_after_handshake = False
+            assert [cpp("increment", key="n"), cpp("next")] == [count, ["n", str(count)]]
 
 
 @pytest.mark.parametrize("has_roles", [True, False])

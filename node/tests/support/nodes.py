@@ -223,6 +223,7 @@ class Proxy:
         self.request_bytes_per_second = self.reply_bytes_per_second = math.inf
         self.lose_reply_with: bytes | None = None
         """Closes the connection once, instead of forwarding data from the node that contains these bytes."""
+        self.closes_after_handshake = False
         threading.Thread(target=self._accept, daemon=True).start()
 
     @contextlib.contextmanager
@@ -291,8 +292,10 @@ class Proxy:
                     ).start()
 
     def _copy(self, source: socket.socket, sink: socket.socket, is_reply: bool) -> None:
+        reads = 0
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
+                reads += 1
                 self._flows.wait()
                 if (
                     is_reply
@@ -312,5 +315,7 @@ class Proxy:
                     self.request_bytes += len(data)
                     time.sleep(len(data) / self.request_bytes_per_second)
                 sink.sendall(data)
+                if is_reply and self.closes_after_handshake and reads >= 2:
+                    break
             sink.shutdown(socket.SHUT_WR)
         self._clients.discard(source)

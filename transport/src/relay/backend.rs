@@ -42,8 +42,10 @@ pub(crate) struct Backend {
     pub(crate) lease: Duration,
     /// Whether the session has a connection with this id.
     pub(crate) is_connected: IdTest,
-    /// Completes when the session has finished closing its last connection with this id.
-    pub(crate) released: Box<dyn Fn(ZenohIdProto) -> BoxFuture<'static, ()> + Send + Sync>,
+    /// Whether the session can accept and keep a connection with this id. Waits while the last one is closing.
+    pub(crate) has_room: Box<dyn Fn(ZenohIdProto) -> BoxFuture<'static, bool> + Send + Sync>,
+    /// Whether the session's last connection with this id is closing, or has closed a moment ago.
+    pub(crate) has_just_lost: IdTest,
     /// Whether this id belongs to a running node of the cluster.
     pub(crate) is_node: IdTest,
 }

@@ -265,3 +265,107 @@ impl Shared {
 fn unsupported(endpoint: &str) -> Error {
     Error::Configuration(format!("{}: unsupported protocol or options", without_private_keys(endpoint)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::{Duration, Instant};
+
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+    use zenoh_protocol::core::WhatAmI;
+    use zenoh_protocol::transport::InitAck;
+
+    use super::Gateway;
+    use crate::Session;
+    use crate::options::{Mode, SessionOptions};
+    use crate::relay::splice::{Side, describe};
+    use crate::zenoh::ZenohSession;
+
+    const LEASE: Duration = Duration::from_secs(600);
+
+    async fn dial(gateway: &Gateway) -> TcpStream {
+        let stream = TcpStream::connect(gateway.locators()[0].trim_start_matches("tcp/")).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        stream
+    }
+
+    async fn relayed_session() -> (Gateway, Arc<ZenohSession>) {
+        let mut options = SessionOptions::client(Vec::new());
+        (options.mode, options.listen) = (Mode::Peer, vec!["tcp/127.0.0.1:0".into()]);
+        let gateway = Gateway::protecting(&options, 1 << 20, true).await.unwrap();
+        let node = ZenohSession::open_behind(Some(&gateway), &options, "test").await.unwrap();
+        node.attach(&gateway, Default::default());
+        (gateway, node)
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_handshake_begins_only_if_the_session_will_keep_the_connection() {
+        let (gateway, _node) = relayed_session().await;
+        let supported = describe(&mut dial(&gateway).await, false).await.unwrap();
+
+        for (whatami, id) in [(WhatAmI::Client, "c1"), (WhatAmI::Peer, "e1")] {
+            let opener = InitAck { whatami, zid: id.parse().unwrap(), ..supported.clone() };
+            let connect = async || {
+                let began = Instant::now();
+                loop {
+                    let mut stream = dial(&gateway).await;
+                    if let Ok(side) = Side::begin(&mut stream, None, &opener).await {
+                        side.open(LEASE, 0).await.expect("a handshake that has begun completes");
+                        return stream;
+                    }
+                    assert!(began.elapsed() < Duration::from_secs(30), "{whatami} is still refused");
+                }
+            };
+            let mut stream = connect().await;
+            assert!(Side::begin(&mut dial(&gateway).await, None, &opener).await.is_err(), "{whatami}");
+
+            for round in 0..50 {
+                drop(stream);
+                stream = connect().await;
+                let closing = async { stream.read_to_end(&mut Vec::new()).await };
+                let closed = timeout(Duration::from_millis(5), closing).await;
+                assert!(closed.is_err(), "connection {round} of a {whatami} was opened, and then closed");
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_node_that_answers_nothing_loses_its_connection() {
+        let cluster = async |peers| {
+            let options = SessionOptions::cluster(vec!["tcp/127.0.0.1:0".into()], peers);
+            ZenohSession::open(&options, "test").await.unwrap()
+        };
+        let (gateway, port) = relayed_session().await;
+        let own = cluster(Vec::new()).await;
+        own.lead(&port);
+        own.probe_nodes_while(|| true);
+        let (healthy, mute) = (cluster(own.locators()).await, cluster(own.locators()).await);
+
+        let mut options = SessionOptions::client(gateway.locators().to_vec());
+        options.mode = Mode::Peer;
+        options.set("id", healthy.follower_id().into());
+        let healthy_port = ZenohSession::open(&options, "test").await.unwrap();
+        let (events, mut presence) = tokio::sync::mpsc::unbounded_channel();
+        let key = "token".try_into().unwrap();
+        let _watch = port.watch(&key, Arc::new(move |_, alive| _ = events.send(alive))).unwrap();
+        let _token = healthy_port.announce(&key).unwrap();
+        assert_eq!(presence.recv().await, Some(true));
+
+        let supported = describe(&mut dial(&gateway).await, false).await.unwrap();
+        let open_silent = async |id: String| {
+            let opener = InitAck { whatami: WhatAmI::Peer, zid: id.parse().unwrap(), ..supported.clone() };
+            let mut stream = dial(&gateway).await;
+            Side::begin(&mut stream, None, &opener).await.unwrap().open(LEASE, 0).await.unwrap();
+            stream
+        };
+        let (mut application, mut node) =
+            (open_silent("a1".into()).await, open_silent(mute.follower_id()).await);
+
+        let mut received = Vec::new();
+        assert!(timeout(Duration::from_secs(60), node.read_to_end(&mut received)).await.is_ok());
+        assert!(timeout(Duration::from_secs(1), application.read_to_end(&mut received)).await.is_err());
+        assert!(presence.is_empty());
+    }
+}

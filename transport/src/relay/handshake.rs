@@ -9,7 +9,9 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zenoh::internal::buffers::{HasReader, HasWriter};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
-use zenoh_protocol::transport::{InitAck, InitSyn, TransportBody, TransportMessage, TransportSn, close};
+use zenoh_protocol::transport::{
+    Close, InitAck, InitSyn, TransportBody, TransportMessage, TransportSn, close,
+};
 
 use super::account::{self, Account};
 use super::route::Protocol;
@@ -165,6 +167,16 @@ pub(super) async fn log_in_for(
         Outcome::Closed
     };
     Frame::send(answer, opener).await.map(|()| outcome)
+}
+
+/// Answers an `InitSyn` as zenoh answers the `OpenSyn` of a session that is connected already, so that the opener retries.
+///
+/// If the earlier connection closed during the handshake, zenoh would instead open the new one and close it at once, or
+/// refuse it as it does a wrong password. zenoh 1.7 never redials a connection that closes so early
+/// (`peers_connector_retry` in net/runtime/orchestrator.rs).
+pub(super) async fn refuse_as_connected(opener: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    Frame::send(TransportBody::Close(Close { reason: close::reason::MAX_LINKS, session: false }), opener)
+        .await
 }
 
 /// zenoh closes with this reason when an extension fails, and with others for limits and for malformed messages.

@@ -17,6 +17,7 @@ mod key_index;
 mod party;
 mod probes;
 mod resumed;
+mod sockets;
 mod state;
 pub(crate) mod subscriptions;
 #[cfg(test)]

@@ -7,8 +7,8 @@
 use std::io;
 use std::time::Duration;
 
-use sha3::Shake128;
-use sha3::digest::{ExtendableOutput, Update};
+use shake::Shake128;
+use shake::digest::{ExtendableOutput, Update};
 use zenoh_protocol::core::{Resolution, WhatAmI, ZenohIdProto};
 use zenoh_protocol::transport::init::ext;
 use zenoh_protocol::transport::{InitAck, InitSyn, OpenAck, OpenSyn, TransportBody, TransportSn};
@@ -81,7 +81,7 @@ impl<'a> Side<'a> {
         }
     }
 
-    async fn open(mut self, lease: Duration, initial_sn: TransportSn) -> io::Result<OpenAck> {
+    pub(super) async fn open(mut self, lease: Duration, initial_sn: TransportSn) -> io::Result<OpenAck> {
         let syn = OpenSyn {
             lease,
             initial_sn,

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use zenoh_protocol::core::WhatAmI;
+use zenoh_protocol::core::{Priority, WhatAmI};
 use zenoh_protocol::network::NetworkMessage;
 use zenoh_transport::unicast::TransportUnicast;
 
@@ -29,7 +29,7 @@ pub(super) fn probe_routers(links: &TransportGuard, origins: &Origins) -> Vec<Pr
         let id = transport.get_zid().ok()?;
         let send = |mut probe: NetworkMessage| drop(transport.schedule(probe.as_mut()));
         let answered: BoxFuture<'static, ()> =
-            match links.protection.get().and_then(|it| it.probes.send(id, send)) {
+            match links.protection.get().and_then(|it| it.probes.send(id, Priority::Background, send)) {
                 Some(answered) => Box::pin(answered),
                 None => Box::pin(std::future::pending()),
             };

@@ -9,11 +9,13 @@ pub(super) mod follower;
 pub(super) mod large;
 mod linger;
 pub(super) mod links;
+mod mute;
 mod newcomer;
 pub(super) mod presence;
 pub(super) mod pruning;
 pub(super) mod runtime;
 pub(super) mod scouting;
+mod senders;
 mod succession;
 pub(super) mod time_range;
 pub(super) mod turns;
@@ -21,18 +23,20 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 20] = [
+    const VERIFIED: [(&str, &str); 22] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("key_expr", "1.10.2"),
         ("large", "1.10.2"),
         ("linger", "1.10.2"),
         ("links", "1.10.2"),
+        ("mute", "1.10.2"),
         ("newcomer", "1.10.2"),
         ("presence", "1.10.2"),
         ("pruning", "1.10.2"),
         ("runtime", "1.10.2"),
         ("scouting", "1.10.2"),
+        ("senders", "1.10.2"),
         ("succession", "1.10.2"),
         ("time_range", "1.10.2"),
         ("turns", "1.10.2"),

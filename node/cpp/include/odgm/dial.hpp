@@ -9,7 +9,7 @@ namespace odgm::detail {
 /// Delay after which a new client also tries its next endpoint, as in RFC 8305, and between two attempts.
 inline constexpr Duration stagger = 250ms;
 
-/// Connects to one endpoint until that succeeds or this is destroyed. Its thread closes a session without other users.
+/// Keeps a session connected to one endpoint until this is destroyed. Its thread closes a session without other users.
 class Dial {
 public:
     struct Outcome {
@@ -23,11 +23,12 @@ public:
         threads.start([shared = shared_, ended = ended_, opener, endpoint] {
             Outcome outcome;
             best_effort([&] {
-                for (;; Signal().wait_until(deadline_after(outcome.session ? unlimited : stagger), ended)) {
+                for (;; Signal().wait_until(deadline_after(stagger), ended)) {
+                    if (outcome.session && outcome.session->is_connected()) continue;
                     try {
                         outcome.session = opener.open(endpoint);
                     } catch (const Error& error) {
-                        outcome = {std::nullopt, error, error.retry() ? 0 : outcome.rejections + 1};
+                        outcome = {outcome.session, error, error.retry() ? 0 : outcome.rejections + 1};
                     }
                     shared->set(outcome);
                 }

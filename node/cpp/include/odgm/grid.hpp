@@ -29,9 +29,8 @@ public:
         const auto first = detail::dial_first(*threads, opener, options);
         Grid grid(first.second, options, std::move(threads));
         opener.repeat_service();
-        if (opener.size() == 1) return grid;
         auto* connection = grid.connection_.get();
-        connection->channel.start_monitoring();
+        if (opener.size() > 1) connection->channel.start_monitoring();
         connection->threads->start([connection, opener, endpoint = first.first, stopped] {
             detail::Monitor(connection->channel, opener, connection->options.root, endpoint).run(stopped);
         });

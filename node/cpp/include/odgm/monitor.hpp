@@ -1,7 +1,7 @@
-// Checks the node of a client with several endpoints, and moves the client.
+// Replaces a session that has lost its connection. With several endpoints, also checks the node, and moves the client.
 //
 // zenoh leaves a node only when the connection closes, and cannot be told to leave one. Each session here therefore has
-// one endpoint, and a move replaces the session.
+// one endpoint, and a move replaces the session. zenoh 1.7 never redials a connection that closes just after it opened.
 #pragma once
 
 #include "dial.hpp"

@@ -56,6 +56,8 @@ pub(crate) struct ClientPort {
 #[derive(Debug)]
 struct Opener {
     config: Configuration,
+    /// Whether the relay serves plain TCP even in `peer` mode without access control.
+    relays_tcp: bool,
     /// The session between the nodes.
     nodes: Arc<ZenohSession>,
     files: open_files::Shares,
@@ -75,6 +77,15 @@ struct Opened {
     _roles: Option<Box<dyn Declaration>>,
 }
 
+/// A node without neighbors does not give up sessions for the relay, unless it is told to.
+fn lacks_files_for_relay(config: &Configuration) -> bool {
+    let configured =
+        config.zenoh_settings().get("transport/unicast/max_sessions").and_then(|most| most.as_u64());
+    config.client_port.relay_tcp.is_none()
+        && !config.has_neighbors()
+        && !open_files::suffice_for_relay(configured, &config.http)
+}
+
 impl ClientPort {
     /// Opens the port; `nodes` is the session between the nodes.
     pub(crate) async fn open(
@@ -85,8 +96,10 @@ impl ClientPort {
         let tls = ServerTls::read(&config.client_session_with(config.fixed_roles.listeners.keys()))?;
         let credentials = Credentials { access, tls };
         let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
+        let lacks_files = lacks_files_for_relay(config);
         let mut opener = Opener {
             config: config.clone(),
+            relays_tcp: config.relays_tcp() && !lacks_files,
             nodes,
             files: Default::default(),
             gateway: None,
@@ -95,23 +108,29 @@ impl ClientPort {
             new_router: Arc::default(),
         };
         let options = opener.options(&credentials);
-        let unrelayed = options.unrelayed_listeners(config.relays_tcp());
+        let unrelayed = options.unrelayed_listeners(opener.relays_tcp);
         let is_relayed = !config.fixed_roles.listeners.is_empty() || unrelayed.len() < options.listen.len();
-        if !unrelayed.is_empty() && config.has_neighbors() && config.client_port.relay_tcp != Some(false) {
-            let cause =
-                if relay::is_available() { "their zenoh settings" } else { "no local socket can be created" };
+        if !unrelayed.is_empty() && config.needs_relay() && config.client_port.relay_tcp != Some(false) {
+            let cause = match (relay::is_available(), lacks_files) {
+                (false, _) => "no local socket can be created",
+                (true, true) => {
+                    "it would lower the session limit; raise the open file limit, or set zenoh.relay_tcp"
+                }
+                (true, false) => "their zenoh settings",
+            };
             let ports: Vec<_> = unrelayed.iter().filter_map(|endpoint| endpoint.split('#').next()).collect();
             tracing::warn!(
                 ?ports,
                 cause,
-                "client ports bypass the relay, so a slow client can delay the others"
+                "client ports bypass the relay, so a slow client can delay the others, and the puts of a peer can reach \
+                 another collection after an outage"
             );
         }
         opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
         if is_relayed || credentials.access.is_some() || options.mode == Mode::Router {
             let backlog_bytes = config.backlog_budget(MemoryLimit::of_this_process().as_ref());
-            let gateway = Gateway::protecting(&options, backlog_bytes, config.relays_tcp()).await;
+            let gateway = Gateway::protecting(&options, backlog_bytes, opener.relays_tcp).await;
             opener.gateway =
                 Some(Arc::new(gateway.context("failed to open the client session (zenoh.listen)")?));
         }
@@ -285,7 +304,7 @@ impl ClientPort {
         }
         let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
         let zenoh_has_certificate =
-            options.unrelayed_listeners(self.opener.config.relays_tcp()).iter().any(is_encrypted);
+            options.unrelayed_listeners(self.opener.relays_tcp).iter().any(is_encrypted);
         if next.access == installed.access
             && next.tls.has_authorities_of(&installed.tls)
             && !zenoh_has_certificate

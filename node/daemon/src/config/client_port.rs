@@ -56,8 +56,8 @@ pub struct ClientPortOptions {
     /// The memory for the messages that [slow clients](../operate/network.md#slow-clients) have yet to read. With `0`, it
     /// is an eighth of the memory limit, between 16 and 128 MiB.
     pub backlog_bytes: Size,
-    /// Whether a node in `peer` mode without `access` [relays](../operate/network.md#the-relay) its `tcp/` connections. By
-    /// default it does, unless it has neither other nodes nor `zenoh.connect`.
+    /// Whether a node in `peer` mode without `access` [relays](../operate/network.md#the-relay) its `tcp/` connections. The
+    /// default depends on its neighbors, listeners and open file limit.
     pub relay_tcp: Option<bool>,
 }
 

@@ -15,6 +15,7 @@ use odgm_transport::endpoint;
 use odgm_transport::options::{Mode, SessionOptions};
 use odgm_transport::settings::ZenohSettings;
 
+use super::endpoints::is_loopback;
 use super::{Configuration, DataSync, LogBackend, RetainOptions, RetainStrategy, ZenohMode};
 
 /// Time after which a replica abandons a request. Longer than any deadline that a client can set.
@@ -49,12 +50,18 @@ impl Configuration {
     pub(crate) fn relays_tcp(&self) -> bool {
         self.client_port
             .relay_tcp
-            .unwrap_or_else(|| self.has_neighbors() && odgm_transport::relay::is_available())
+            .unwrap_or_else(|| self.needs_relay() && odgm_transport::relay::is_available())
     }
 
     /// Returns whether the gateway connects the client session to those of other nodes in `peer` mode.
     pub(crate) fn splices_peers(&self) -> bool {
         self.access.is_some() && self.client_session().can_splice_peers()
+    }
+
+    /// Returns whether the client port has neighbors, or accepts TCP from other machines.
+    pub(crate) fn needs_relay(&self) -> bool {
+        let is_remote = |endpoint: &String| endpoint.starts_with("tcp/") && !is_loopback(endpoint);
+        self.has_neighbors() || self.zenoh.listen.iter().any(is_remote)
     }
 
     /// Returns whether the client port connects to other nodes or to routers.

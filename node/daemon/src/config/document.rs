@@ -126,11 +126,11 @@ impl Document {
 }
 
 /// Deserializes a tree, normalizing quoted numbers and booleans, and enum values in upper case.
-pub(super) fn read<T: DeserializeOwned>(tree: &mut Value) -> Result<T, Box<figment::Error>> {
+pub(super) fn read<T: DeserializeOwned>(tree: &mut Value) -> Result<T, figment::Error> {
     loop {
         let error = match tree.deserialize() {
             Ok(read) => return Ok(read),
-            Err(error) => Box::new(error),
+            Err(error) => error,
         };
         let Some(refused) = at_mut(tree, &error.path) else { return Err(error) };
         let Some(corrected) = corrected(&error.kind, refused) else { return Err(error) };

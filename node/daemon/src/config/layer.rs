@@ -138,28 +138,6 @@ impl Provider for Layer {
     }
 }
 
-/// Wraps a provider to give it a readable name.
-pub(super) struct Named<P> {
-    name: &'static str,
-    provider: P,
-}
-
-impl<P> Named<P> {
-    pub(super) fn new(name: &'static str, provider: P) -> Self {
-        Named { name, provider }
-    }
-}
-
-impl<P: Provider> Provider for Named<P> {
-    fn metadata(&self) -> Metadata {
-        Metadata::named(self.name)
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        self.provider.data()
-    }
-}
-
 pub(super) fn shape_at<'a>(shape: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(shape, |value, step| match value {
         Value::Dict(_, dict) => dict.get(step),

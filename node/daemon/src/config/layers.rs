@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use figment::Figment;
-use figment::providers::Serialized;
+use figment::providers::{Named, Serialized};
 use figment::value::Value;
 
 use super::document::{self, Document};
 use super::error::json;
-use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
+use super::layer::{Layer, PREFIX, shape_at, unreadable, value_like};
 use super::placeholders::{Expansions, Placeholders};
 use super::provenance::Provenance;
 use super::secret::shown_setting;

@@ -28,6 +28,17 @@ pub(crate) struct Shares {
     pub(crate) http: u64,
 }
 
+/// Returns whether the hard limit allows as many sessions behind the relay as without it, or at least those `configured`.
+pub(crate) fn suffice_for_relay(configured: Option<u64>, http: &HttpSection) -> bool {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(MOST_OPEN_FILES);
+    let sessions = |per_session| divide(files, per_session, connections(http)).sessions as u64;
+    sessions(RELAYED) >= configured.unwrap_or(u64::MAX).min(sessions(1))
+}
+
+fn connections(http: &HttpSection) -> u64 {
+    if http.data == Some(true) { http.limits.all_connections() } else { 0 }
+}
+
 /// Raises the soft limit to the hard limit, and divides it.
 pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
     let before = getrlimit(Resource::Nofile);
@@ -44,8 +55,7 @@ pub(crate) fn raise_limit(is_relayed: bool, http: &HttpSection) -> Shares {
         Some(current) => current,
         None => wanted,
     };
-    let wanted = if http.data == Some(true) { http.limits.all_connections() } else { 0 };
-    let shares = divide(files, if is_relayed { RELAYED } else { 1 }, wanted);
+    let shares = divide(files, if is_relayed { RELAYED } else { 1 }, connections(http));
     let sessions = shares.sessions;
     let was = before.current.unwrap_or(files);
     if sessions < MOST_SESSIONS {

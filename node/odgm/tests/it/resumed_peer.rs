@@ -27,7 +27,12 @@ fn forward(listener: &TcpListener, node: &str, is_resumed: bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_puts_of_a_peer_that_continues_a_closed_transport_are_not_stored() {
     const WARNING: &str = "ignoring a peer that continues a closed connection";
-    let node = Node::start_with(None, &["zenoh.relay_tcp=true"]);
+    let mut node = Node::start();
+    assert_eq!(node.terminate(), Some(0));
+    // A node that other machines can reach uses the relay by default, if its open file limit suffices.
+    node.set("zenoh.config={transport: {unicast: {max_sessions: 50}}}");
+    node.set(&format!("zenoh.listen=[{}]", node.endpoint().replace("127.0.0.1", "0.0.0.0")));
+    node.restart();
     let mut peers = Vec::new();
     for (key, is_resumed) in [("resumed", true), ("new", false)] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

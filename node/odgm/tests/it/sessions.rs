@@ -54,3 +54,15 @@ async fn node_rejects_clients_beyond_its_file_limit_and_serves_the_others() {
         tokio::task::spawn_blocking(move || client.close()).await.unwrap().unwrap();
     }
 }
+
+#[test]
+fn single_node_on_the_network_warns_instead_of_giving_up_sessions_for_the_relay() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::prepare(&Setup { nodes: 1, program: Some(bounded(dir.path())), ..Setup::default() });
+    let everywhere = cluster[0].endpoint().replace("127.0.0.1", "0.0.0.0");
+    cluster[0].set(&format!("zenoh.listen=[{everywhere}]"));
+    cluster.restart();
+    let log = cluster[0].log();
+    assert!(log.contains("sessions=256") && log.contains("it would lower the session limit"), "{log}");
+}

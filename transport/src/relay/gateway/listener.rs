@@ -201,26 +201,34 @@ impl Listener {
         {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        if let Some((id, _)) = opener {
-            (backend.released)(id).await;
+        let admitted =
+            syn.zip(suffix.as_ref()).filter(|(syn, _)| self.name.is_some() || syn.ext_auth.is_none());
+        // The session would refuse the node itself while this connection lasts.
+        if admitted.as_ref().is_some_and(|(syn, _)| (backend.is_node)(syn.zid)) {
+            failures.refusal(address, "the client has the zenoh id of a node");
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        if let Some((id, _)) = opener
+            && !(backend.has_room)(id).await
+        {
+            handshake::refuse_as_connected(remote).await?;
+            return Err(io::ErrorKind::AlreadyExists.into());
         }
         let mut local = backend.connect().await?;
-        let outcome = match (syn, &suffix) {
-            (Some(syn), Some(suffix)) if self.name.is_some() || syn.ext_auth.is_none() => {
-                // The session would refuse the node itself while this connection lasts.
-                if (backend.is_node)(syn.zid) {
-                    failures.refusal(address, "the client has the zenoh id of a node");
-                    return Err(io::ErrorKind::PermissionDenied.into());
-                }
+        let outcome = match admitted {
+            Some((syn, suffix)) => {
                 if syn.ext_auth.is_some() {
                     failures.refusal(address, "a listener with fixed roles accepts no user and password");
                 }
                 handshake::log_in_for(syn, remote, &mut local, &Account::of_suffix(suffix), self.protocol)
                     .await?
             }
-            _ if self.name.is_some() => return Err(io::ErrorKind::PermissionDenied.into()),
-            _ => {
+            None if self.name.is_some() => return Err(io::ErrorKind::PermissionDenied.into()),
+            None => {
+                // Nodes also dial, and zenoh refuses a link for a transport that is closing as it does a wrong password.
+                let is_returning = |(id, _)| (backend.is_node)(id) && (backend.has_just_lost)(id);
                 let report = |outcome: &Outcome| match outcome {
+                    Outcome::LoginRejected { .. } if opener.is_some_and(is_returning) => {}
                     Outcome::LoginRejected { user } => failures.login(address, user),
                     Outcome::LoginMissing if chain.is_empty() => {
                         failures.refusal(address, "the client has no user and password");

@@ -134,8 +134,7 @@ impl Outbound {
         if self.remote == Remote::Node && own.zid > remote.ack.zid {
             tokio::time::sleep(YIELD_TIME).await;
         }
-        (backend.released)(remote.ack.zid).await;
-        if (backend.is_connected)(remote.ack.zid) {
+        if !(backend.has_room)(remote.ack.zid).await || (backend.is_connected)(remote.ack.zid) {
             return Ok(Attempt::Redundant(remote.ack.zid));
         }
         let mut socket = backend.connect().await?;

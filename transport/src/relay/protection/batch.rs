@@ -9,7 +9,7 @@ use zenoh_codec::{RCodec, WCodec, Zenoh080};
 use zenoh_protocol::common::imsg;
 use zenoh_protocol::core::{Bits, Field, Priority, Reliability};
 use zenoh_protocol::transport::{
-    FragmentHeader, FrameHeader, InitAck, TransportBody, TransportMessage, TransportSn, id,
+    Close, FragmentHeader, FrameHeader, InitAck, TransportBody, TransportMessage, TransportSn, id,
 };
 
 const PREFIX_BYTES: usize = 2;
@@ -104,6 +104,19 @@ impl<'a> Batch<'a> {
     pub(super) fn fragment(&self) -> Option<(FragmentHeader, &[u8])> {
         let mut unread = &*self.content;
         Some((Zenoh080::new().read(&mut unread).ok()?, unread))
+    }
+
+    pub(super) fn is_close(&self) -> bool {
+        self.content.first().is_some_and(|header| imsg::mid(*header) == id::CLOSE)
+    }
+
+    /// Returns the batch that replaces a close. zenoh reports the loss of a link in time to release its senders, but not
+    /// the end of a whole session, which zenoh-pico announces.
+    pub(super) fn closing_only_its_link(&self, format: Format) -> io::Result<Vec<u8>> {
+        let close: Close = Zenoh080::new().read(&mut &*self.content).map_err(invalid)?;
+        let mut batch = Vec::new();
+        format.write(TransportBody::Close(Close { session: false, ..close }), &mut batch)?;
+        Ok(batch)
     }
 
     pub(super) fn decode(&self) -> io::Result<Vec<TransportBody>> {

@@ -49,7 +49,7 @@ pub(in crate::relay) async fn serve(
     (protection, party): (Option<&Protection>, Option<&Party>),
     is_running_node: NodeTest<'_>,
     remote: Stream,
-    mut local: UnixStream,
+    local: UnixStream,
 ) {
     let Some((protection, party)) = protection.zip(party) else {
         let _unknown = protection.map(|protection| protection.subscriptions.unknown());
@@ -65,6 +65,7 @@ pub(in crate::relay) async fn serve(
     };
     protection.note_return(u128::from_le_bytes(party.id.to_le_bytes()));
     let (from_remote, to_remote) = tokio::io::split(remote);
+    let mut local = protection.sockets.add(party.id, local);
     let (from_local, to_local) = local.split();
     let mut turns_away = protection.turns_away.subscribe();
     let is_closed_here = tokio::select! {
@@ -99,6 +100,7 @@ impl Connection<'_> {
                         self.farewell.lock().unpoisoned().receive(&batch)?;
                     }
                     let replacement = match &self.inspector.probed {
+                        _ if batch.is_close() => Some(batch.closing_only_its_link(self.party.format)?),
                         Some(probed) if batch.priority != self.party.format.control => {
                             probed.without_answers(&batch, self.party.format)?
                         }
@@ -261,6 +263,9 @@ impl Connection<'_> {
         let Output { editor, state, backlog, .. } = output;
         let bursts = self.protection.budget.allows_bursts();
         while let Some(batch) = Batch::take(&mut unread, self.party.format)? {
+            if batch.fragment().is_some() {
+                self.protection.sockets.note_fragment(self.party.id);
+            }
             let drops = !is_node && backlog.is_congested(batch.priority, bursts, now);
             match editor.apply(&batch, &mut |message| self.inspector.sent(&message.body, state))? {
                 Some(edited) => backlog.push_all(&edited, drops, now)?,

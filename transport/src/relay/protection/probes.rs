@@ -1,8 +1,8 @@
 //! Round trips to a peer or router, by a query that no queryable matches.
 //!
-//! A probe has the lowest priority. Its answer therefore proves that the other end has processed every earlier
-//! declaration, and that the messages which it had queued by then have arrived. The relay removes the answer, because
-//! zenoh does not know the query.
+//! The answer to a probe of the lowest priority proves that the other end has processed every earlier declaration, and
+//! that the messages which it had queued by then have arrived. The relay removes the answer, because zenoh does not know
+//! the query.
 
 use std::collections::HashMap;
 use std::io;
@@ -42,6 +42,7 @@ impl Probes {
     pub(crate) fn send(
         &self,
         id: ZenohIdProto,
+        priority: Priority,
         send: impl FnOnce(NetworkMessage),
     ) -> Option<impl Future<Output = ()> + Send + 'static> {
         let probed = self.0.lock().unpoisoned().get(&id)?.upgrade()?;
@@ -49,7 +50,7 @@ impl Probes {
         probed.ids.send_modify(|ids| ids.sent = ids.sent.saturating_add(1));
         let (sent, mut ids) = (probed.ids.borrow().sent, probed.ids.subscribe());
         // Dropping a probe is safe, whereas a blocked one would close a congested connection.
-        let ext_qos = request::ext::QoSType::new(Priority::Background, CongestionControl::Drop, true);
+        let ext_qos = request::ext::QoSType::new(priority, CongestionControl::Drop, true);
         send(NetworkBody::Request(Request { ext_qos, ..query(sent, "@odgm-probe") }).into());
         Some(async move { drop(ids.wait_for(|ids| ids.answered >= sent).await) })
     }

@@ -11,6 +11,7 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 use super::budget::Budget;
 use super::gossip::Neighbor;
 use super::probes::Probes;
+use super::sockets::LocalSockets;
 use super::subscriptions::{Subscriptions, Unknown};
 use super::tokens::{GRACE_TIME, HOLD_TIME, SETTLING_TIME};
 use crate::endpoint::LOCAL_PROTOCOL;
@@ -65,6 +66,7 @@ pub(crate) struct Protection {
     pub(crate) hears_all_gossip: bool,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) probes: Probes,
+    pub(crate) sockets: LocalSockets,
     /// Set if a connection could bypass the relay without being recognized.
     _unseen: Option<Unknown>,
     pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
@@ -85,6 +87,7 @@ impl Protection {
             _unseen: (has_own_socket || options.mode == Mode::Client).then(|| subscriptions.unknown()),
             subscriptions,
             probes: Probes::default(),
+            sockets: LocalSockets::default(),
             is_router: options.mode == Mode::Router,
             budget: Budget::new(backlog_bytes, !options.is_dialed && options.connect.is_empty()),
             slow_clients: AtomicU64::new(0),

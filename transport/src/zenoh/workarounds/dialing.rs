@@ -25,7 +25,7 @@ use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 pub(crate) use self::connect_list::is_dialed_by_zenoh;
 pub(crate) use self::discovery::Discovery;
 use super::follower::sibling;
-use super::links::{TransportGuard, number};
+use super::links::{TransportGuard, number, was_accepted};
 use crate::relay::{Route, Tunnels};
 use crate::splicing;
 use crate::unpoisoned::Unpoisoned;
@@ -289,7 +289,7 @@ impl Dialer {
 
     /// Does nothing if the peer is connected already.
     async fn connect(&self, peer: ZenohIdProto, locators: Vec<Locator>) {
-        self.links.await_release(peer).await;
+        self.links.await_room(peer, |_| false).await;
         // Only closing may cancel this, because zenoh would never dial that peer again.
         let (runtime, forwards) = (self.runtime.clone(), self.forwards);
         let connecting = async move {
@@ -321,12 +321,7 @@ impl Dialer {
         }
     }
 
-    /// Compares ports, because a wildcard listener accepts on any address. A Unix socket has no port.
     fn was_accepted(&self, link: &Link) -> bool {
-        let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
-        self.runtime.get_locators().iter().any(|own| match port(own.address().as_str()) {
-            Some(own) => port(link.src.address().as_str()) == Some(own),
-            None => own.address() == link.src.address(),
-        })
+        was_accepted(&self.runtime.get_locators(), link)
     }
 }

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use zenoh::Result as ZResult;
 use zenoh::internal::runtime::{Runtime, ZRuntime};
 use zenoh_link::Link;
-use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
+use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
 use zenoh_protocol::network::NetworkMessageMut;
 use zenoh_transport::multicast::TransportMulticast;
 use zenoh_transport::unicast::TransportUnicast;
@@ -37,7 +37,7 @@ use zenoh_transport::{
 
 use super::follower::{Follower, Processes, is_same};
 use super::succession::{self, Succession, Tenure};
-use super::{linger, newcomer};
+use super::{linger, mute, newcomer, senders};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::protection::Protection;
@@ -51,6 +51,8 @@ const JOIN_TIME: Duration = Duration::from_secs(1);
 const CLOSING: Duration = Duration::from_millis(50);
 /// Maximum time to wait for a link that joined too late to stop.
 const JOINED: Duration = Duration::from_secs(1);
+/// The time in which zenoh notices that a peer has closed a link. Some peers dial again at once.
+const LOSS_NOTICED: Duration = Duration::from_millis(50);
 /// Maximum time for which a transport is [held](TransportGuard::hold_while). Shorter than the 5 s after which a peer
 /// closes a link that blocks it.
 const LONGEST_HOLD: Duration = Duration::from_secs(3);
@@ -77,6 +79,8 @@ pub(crate) struct TransportGuard {
     /// The guard of the leading session, with whose transports these close.
     leader: Arc<Leader>,
     holds: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// Whether another node may be [`mute`].
+    pub(crate) suspects_mute: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Wakes the held transports.
     released: Notify,
     /// Notified of each new transport with a router.
@@ -107,6 +111,14 @@ fn generations(last: &Last, id: u128) -> Vec<u128> {
     found.map(|(peer, _)| number(peer)).collect()
 }
 
+/// Returns whether the leading session has an open link with the node of the given peer.
+fn is_node_connected(leader: &Leader, id: u128) -> bool {
+    let Some((peers, leader)) = leader.get() else { return false };
+    leader.upgrade().is_some_and(|leader| {
+        generations(&leader.last, peers.of(id)).into_iter().any(|id| !leader.links_with(id).is_empty())
+    })
+}
+
 /// Closes a transport link by link. zenoh's own `close` can block on a stalled link, and deletes a transport a second time
 /// if it is closing already, which costs its successor the connection (see [`succession`]).
 pub(crate) async fn end(transport: &TransportUnicast) {
@@ -114,6 +126,16 @@ pub(crate) async fn end(transport: &TransportUnicast) {
         // An error means that the link is already closed.
         let _ = transport.close_link(link).await;
     }
+}
+
+/// Returns whether a session that listens on `own` has accepted the link. Compares ports, because a wildcard listener
+/// accepts on any address. A Unix socket has no port.
+pub(crate) fn was_accepted(own: &[Locator], link: &Link) -> bool {
+    let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    own.iter().any(|own| match port(own.address().as_str()) {
+        Some(own) => port(link.src.address().as_str()) == Some(own),
+        None => own.address() == link.src.address(),
+    })
 }
 
 pub(crate) fn number(peer: &ZenohIdProto) -> u128 {
@@ -155,15 +177,27 @@ impl TransportGuard {
         self.greeting.get_or_init(|| Box::new(greet));
     }
 
-    /// Waits while the last transport with a peer is closing, because a new one would be refused.
-    pub(crate) async fn await_release(&self, peer: ZenohIdProto) {
+    /// Waits while the last transport with a peer is closing, or has a link of which zenoh allows no second one. Returns
+    /// whether the wait has ended in time, so that a new link cannot join a transport that is about to close.
+    pub(crate) async fn await_room(&self, peer: ZenohIdProto, is_exclusive: impl Fn(&Link) -> bool) -> bool {
         let began = Instant::now();
-        while self.succession.has_unreleased(peer)
-            && self.links_with(number(&peer)).is_empty()
-            && began.elapsed() < LONGEST_HOLD
-        {
+        while self.succession.has_unreleased(peer) {
+            let longest = match self.links_with(number(&peer)) {
+                links if links.is_empty() => LONGEST_HOLD,
+                links if links.iter().any(&is_exclusive) => LOSS_NOTICED,
+                _ => break,
+            };
+            if began.elapsed() >= longest {
+                return false;
+            }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        true
+    }
+
+    /// Returns whether the last transport with a peer is closing, or has closed a moment ago.
+    pub(crate) fn has_just_lost(&self, peer: ZenohIdProto) -> bool {
+        self.succession.had_within(peer, JOINED) && self.links_with(number(&peer)).is_empty()
     }
 
     /// Returns the open links with the given peer.
@@ -338,16 +372,6 @@ impl Watched {
         stood.then_some(links)
     }
 
-    /// Returns whether the leading session has an open link with the node at the other end.
-    fn is_node_connected(&self) -> bool {
-        let Some((peers, leader)) = self.leader.get() else { return false };
-        leader.upgrade().is_some_and(|leader| {
-            generations(&leader.last, peers.of(self.id))
-                .into_iter()
-                .any(|id| !leader.links_with(id).is_empty())
-        })
-    }
-
     fn lost(&self) -> MutexGuard<'_, Option<Link>> {
         self.lost.lock().unpoisoned()
     }
@@ -415,6 +439,21 @@ impl TransportPeerEventHandler for Watched {
         if let Some(reason) = self.tenure.refusal {
             return self.refuse(new, reason);
         }
+        if let Some(protection) = self.protection.clone().filter(|_| first && self.is_supervised) {
+            let (transport, leader, id) = (self.transport.clone(), self.leader.clone(), self.id);
+            ZRuntime::Net.spawn(self.closed.clone().run_until_cancelled_owned(async move {
+                let guard = || leader.get().and_then(|(_, leader)| leader.upgrade());
+                let suspects = || guard().is_some_and(|it| it.suspects_mute.get().is_some_and(|test| test()));
+                let is_suspect = || is_node_connected(&leader, id) && suspects();
+                mute::examine(
+                    transport.clone(),
+                    &protection,
+                    is_suspect,
+                    async move { end(&transport).await },
+                )
+                .await;
+            }));
+        }
         if first && self.is_newcomer {
             newcomer::finish_declarations(&self.transport);
         }
@@ -441,15 +480,22 @@ impl TransportPeerEventHandler for Watched {
             linger::skip(&lost);
         }
         // The other node may be renewing the connection.
-        if let Some(protection) =
-            self.protection.as_ref().filter(|_| self.is_supervised && self.is_node_connected())
+        if let Some(protection) = self
+            .protection
+            .as_ref()
+            .filter(|_| self.is_supervised && is_node_connected(&self.leader, self.id))
         {
             protection.await_return(self.id);
         }
         if let Some(links) = self.standing(|known| known.retain(|link| *link != lost)) {
             self.close_all(links);
-        } else if self.is_supervised && self.transport.get_links().is_ok_and(|links| links.is_empty()) {
-            linger::remove_routes_early(self.transport.clone(), self.peer.clone(), self.closed.clone());
+        } else if self.transport.get_links().is_ok_and(|links| links.is_empty()) {
+            if let Some((protection, peer)) = self.protection.as_ref().zip(self.transport.get_zid().ok()) {
+                senders::release(protection, peer, self.opened + JOIN_TIME);
+            }
+            if self.is_supervised {
+                linger::remove_routes_early(self.transport.clone(), self.peer.clone(), self.closed.clone());
+            }
         }
         *self.lost() = Some(lost);
     }

@@ -106,7 +106,13 @@ impl Succession {
 
     /// Returns whether zenoh still holds a transport with the peer.
     pub(super) fn has_unreleased(&self, peer: ZenohIdProto) -> bool {
-        self.peers.lock().unpoisoned().get(&peer).is_some_and(|known| !known.unreleased.is_empty())
+        self.had_within(peer, Duration::ZERO)
+    }
+
+    /// Returns whether zenoh has held a transport with the peer in the given time until now.
+    pub(super) fn had_within(&self, peer: ZenohIdProto, time: Duration) -> bool {
+        let had = |known: &Transports| !known.unreleased.is_empty() || known.last_release.elapsed() < time;
+        self.peers.lock().unpoisoned().get(&peer).is_some_and(had)
     }
 
     /// Waits for the predecessors to be released. Returns the reason if the transport cannot be used.
