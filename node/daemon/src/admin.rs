@@ -102,7 +102,7 @@ async fn answer(admin: &Admin, system: &SystemShard, request: &AdminRequest) -> 
         (["collections", name], Some("adopt")) => fleet::adopt(call, name).await,
         (["collections", name], Some("repartition")) => collections::repartition(call, name).await,
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
-        (["cluster"], Some("finalize")) => nodes::finalize(&admin.member, system).await,
+        (["cluster"], Some("finalize")) => nodes::finalize(admin, system).await,
         (["cluster"], Some(op @ ("losses" | "dismiss"))) => Ok(losses::list(admin, op == "dismiss").await),
         (["fleet"], None | Some("list")) => admin.fleet.robots().map(|robots| json!(robots)),
         (["fleet", robot, subset @ ..], Some("remove")) => {

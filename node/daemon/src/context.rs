@@ -92,7 +92,8 @@ impl NodeContext {
             supervisor: supervisor.clone(),
             enrolment,
             client: client.clone(),
-            captures: CaptureRouter::new(client.clone(), config.limits.inflight_bytes.bytes()),
+            captures: CaptureRouter::new(client.clone(), config.limits.inflight_bytes.bytes())
+                .with_liveness(member.liveness.clone()),
             budget,
             consistency: Arc::new(Consistency::new(member.clone(), supervisor)),
             readiness: watch::Sender::default(),

@@ -88,6 +88,12 @@ impl Member {
         self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
     }
 
+    /// Returns whether other members may run version 0.1.0, which reads no cluster format after 3.
+    pub(crate) fn may_have_mute_peers(&self) -> bool {
+        let records = self.records();
+        !records.nodes.is_empty() && formats::common_formats(&records) <= 3
+    }
+
     /// Returns whether a collection is configured, and has yet to be created.
     pub(crate) fn awaits_collection(&self, name: &str) -> bool {
         self.records().lacking(&self.config.collections).any(|spec| spec.name == name)

@@ -166,6 +166,8 @@ impl Node {
         nodes.hold_peers_while(move || {
             router.upgrade().is_some_and(|router| router.is_draining(odgm_transport::uptime::now()))
         });
+        let member = Arc::downgrade(&context.member);
+        nodes.probe_nodes_while(move || member.upgrade().is_some_and(|member| member.may_have_mute_peers()));
         watchdog::start(&context.member, &port).context("failed to start the watchdog")?;
         let tasks = Tasks::default();
         tasks.spawn(handler::serve(context.clone(), handler::receive(&context)));

@@ -57,7 +57,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
         let complete = if host.supervisor.condition(GroupId::SYSTEM).needs_source() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             let wanted = wanted(&host, &present);
-            configure(&host, &wanted);
+            configure(&host, &present, &wanted);
             captures::subscribe(&host, &present, &wanted).await;
             start_missing(&host, wanted).await;
             false
@@ -85,7 +85,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
 /// Starts and stops replicas. Returns `true` if exactly the assigned replicas are running.
 async fn reconcile(host: &Arc<ShardHost>, map: &ClusterMap) -> bool {
     let wanted = wanted(host, map);
-    configure(host, &wanted);
+    configure(host, map, &wanted);
     let mut complete = stop_unwanted(host, map, &wanted).await;
     complete &= captures::subscribe(host, map, &wanted).await;
     // A node that was removed from the cluster deletes nothing, because its data may still be useful.
@@ -186,7 +186,7 @@ async fn stop_unwanted(
 }
 
 /// Updates the settings of the running replicas. Does not wait, unlike stopping and starting replicas.
-fn configure(host: &ShardHost, wanted: &BTreeMap<GroupId, WantedReplica>) {
+fn configure(host: &ShardHost, map: &ClusterMap, wanted: &BTreeMap<GroupId, WantedReplica>) {
     for (running, wanting) in
         wanted.iter().filter_map(|(group, wanting)| Some((host.member.shards.get(*group)?, wanting)))
     {
@@ -194,6 +194,7 @@ fn configure(host: &ShardHost, wanted: &BTreeMap<GroupId, WantedReplica>) {
         running.limits.send_replace(wanting.limits.clone());
         running.object.allow_formats(wanting.formats);
     }
+    host.member.shards.formats.store(common_formats(map), Ordering::Release);
 }
 
 /// Starts the assigned replicas that are not running. Returns `false` if another pass is needed.

@@ -49,7 +49,7 @@ pub(super) enum Reply {
 }
 
 /// A failed request, and the metadata of the collection afterwards, which shows whether it was recreated.
-pub(super) type Failed = (ClientError, Option<Arc<CollectionMeta>>);
+pub(super) type Failed = (Box<ClientError>, Option<Arc<CollectionMeta>>);
 
 impl Request {
     /// Sends the request to one of `partitions` partitions, with retries.
@@ -68,7 +68,7 @@ impl Request {
         };
         let Pages { client, selected, .. } = pages;
         let meta = timeout(client.options.attempt, client.meta(&selected.collection)).await;
-        Err((error, meta.ok().and_then(Result::ok)))
+        Err((Box::new(error), meta.ok().and_then(Result::ok)))
     }
 
     async fn reply_in_turn(

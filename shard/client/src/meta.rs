@@ -72,6 +72,11 @@ pub struct Identity {
     /// Whether its replicas lose their objects when they stop.
     #[serde(default)]
     pub volatile: bool,
+    /// For such a collection, an id that changes when all replicas of a partition have lost their objects.
+    pub memory_id: Option<String>,
+    /// The partitions whose serving replica has started empty and may lack objects.
+    #[serde(default)]
+    pub refilling: Vec<u32>,
     /// Changes with the identity, the role, the captures or the format. Nodes before version 0.4 report none.
     pub tag: Option<String>,
     /// Where its data comes from, the nearest first.

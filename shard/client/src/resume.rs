@@ -426,9 +426,9 @@ impl Resumed<'_> {
                 self.advanced.push(partition);
                 Ok(())
             }
-            (_, Err((error, _))) if matches!(self.start, Start::Exact(_)) => return Err(error),
+            (_, Err((error, _))) if matches!(self.start, Start::Exact(_)) => return Err(*error),
             (_, Err((_, Some(meta)))) if meta.incarnation != self.meta.incarnation => self.recreated(meta),
-            (Some((partition, _)), Err((error, _))) => self.failed(partition, error),
+            (Some((partition, _)), Err((error, _))) => self.failed(partition, *error),
         };
         self.schedule(Instant::now());
         outcome

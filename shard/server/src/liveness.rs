@@ -7,6 +7,7 @@
 mod exchange;
 mod message;
 mod pause;
+mod stalls;
 mod statuses;
 
 pub use exchange::Liveness;

@@ -20,7 +20,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use odgm_shard_protocol::object::{NodeId, ObjectKey, ReplicaId, Value};
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
@@ -116,6 +116,10 @@ pub enum MaintainedBy {
 /// their outcomes are reported. It is called on the apply path and must not block.
 pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
 
+/// Receives the writes of other replicas that may make no change on this one, with their keys and times: the values that
+/// it has no disk space for, and all deletes, since it may never have had their keys. It must not block.
+pub type SkipSink = Arc<dyn Fn(&ObjectKey, Option<&Value>, u64) + Send + Sync>;
+
 /// How a replica has followed a replicated log since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -176,10 +180,23 @@ pub trait ShardState: Send + Sync + Debug {
         false
     }
 
+    /// Returns whether the process was paused, and it is still unknown if that makes writes [stale](Self::is_stale).
+    fn has_unjudged_pause(&self, _now: Duration) -> bool {
+        false
+    }
+
     /// Returns whether this replica, which writes without the others, is about to hand the partition over.
     fn has_successor(&self) -> bool {
         false
     }
+
+    /// Returns whether the replica on this node writes without the others, is reachable, and is not about to stop.
+    fn can_write_alone(&self, _node: NodeId) -> bool {
+        false
+    }
+
+    /// Sets the receiver of the writes that this replica skips. Only one that writes without the others skips any.
+    fn report_skipped(&self, _sink: SkipSink) {}
 
     /// Returns whether this replica follows another, but still stores plain puts, because that one may not receive
     /// them yet. The status changes whenever this does.

@@ -212,6 +212,7 @@ impl<R: Runtime> ObjectShard<R> {
             limits: parts.limits.clone(),
             settings: parts.settings,
             full_replicas: Default::default(),
+            shared_puts: Default::default(),
             attempts: Default::default(),
             memory: std::sync::OnceLock::new(),
             write_rate: WriteRate::default(),

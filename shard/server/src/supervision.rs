@@ -9,6 +9,7 @@ mod condition;
 mod divergent;
 mod host;
 mod incomplete;
+mod memory_ids;
 mod messages;
 mod probe;
 mod reach;

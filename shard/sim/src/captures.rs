@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use odgm_shard_protocol::object::GroupId;
 use odgm_shard_server::cluster::capture::{Capture, CaptureSpec};
+use odgm_shard_server::liveness::Liveness;
 use odgm_shard_server::shard::{CaptureRouter, CapturingReplica};
 use odgm_transport::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
@@ -17,8 +18,14 @@ use super::runtime::SimulatedRuntime;
 use super::surroundings::Surroundings;
 
 /// Subscribes all replicas of a process to `fleet/**`.
-pub(super) fn subscribe(front: &Arc<dyn Session>, around: &Surroundings) -> Result<CaptureRouter> {
-    let router = CaptureRouter::on::<SimulatedRuntime>(Arc::new(InProcess(front.clone())), 1 << 20);
+pub(super) fn subscribe(
+    front: &Arc<dyn Session>,
+    around: &Surroundings,
+    liveness: Arc<Liveness>,
+) -> Result<CaptureRouter> {
+    liveness.set_forwards_samples(true);
+    let router = CaptureRouter::on::<SimulatedRuntime>(Arc::new(InProcess(front.clone())), 1 << 20)
+        .with_liveness(liveness);
     let replica = |group| CapturingReplica {
         group: GroupId(group),
         collection: around.collection.clone(),

@@ -196,7 +196,7 @@ impl Client {
         let (rid, deadline) = (format!("rid-{:x}", world::random()), world::now() + RETRY_TIMEOUT);
         while world::now() < deadline {
             if let Attempt::Decided(answer, _) =
-                self.ask(self.call(object, action, &rid, Consistency::Linearizable)).await.1
+                self.ask(self.call(object, action, &rid, self.consistency())).await.1
             {
                 return Some(answer);
             }
@@ -217,7 +217,7 @@ impl Client {
 
     /// Makes one attempt at an unrecorded read or write, and returns whether it was served.
     pub(crate) async fn is_served(&self, action: &Action) -> bool {
-        let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };
+        let consistency = self.consistency();
         let call = self.call(
             self.own_key("plain").object.as_str(),
             action,
@@ -231,7 +231,7 @@ impl Client {
     pub(crate) async fn check_ttl(&mut self) {
         let written = self.put_for(Duration::from_secs(1), RETRY_TIMEOUT).await;
         SimulatedRuntime::sleep(Duration::from_secs(5)).await;
-        let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };
+        let consistency = self.consistency();
         let object = self.lasting().object.to_string();
         let began = world::now();
         let read = loop {
@@ -328,7 +328,7 @@ impl Client {
 
     async fn attempt(&mut self, object: &str, action: &Action, rid: &str) -> Attempt {
         let since = world::now();
-        let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };
+        let consistency = self.consistency();
         let (answered, attempt) = self.ask(self.call(object, action, rid, consistency)).await;
         if answered {
             self.silent.remove(object);
@@ -354,6 +354,11 @@ impl Client {
             let operation = self.operation(object, Action::Read, called, answer);
             self.cluster.around.oracle.see(self.at(), Seen::ReadLocally { operation });
         }
+    }
+
+    /// Returns the strongest consistency that the collection offers.
+    fn consistency(&self) -> Consistency {
+        if self.diverges() { Consistency::Local } else { Consistency::Linearizable }
     }
 
     fn call(&self, object: &str, action: &Action, rid: &str, consistency: Consistency) -> Call {

@@ -14,7 +14,7 @@ use odgm_shard_server::replication::Role;
 use odgm_shard_server::replication::mst::{MST_MESSAGE, MstRouter};
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShardOptions};
 use odgm_shard_server::replication::volume::VolumeGuard;
-use odgm_shard_server::shard::Budget;
+use odgm_shard_server::shard::{Budget, CaptureRouter};
 use odgm_shard_server::supervision::Request;
 use odgm_storage::disk::{Disk, SimDisk};
 use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage};
@@ -45,6 +45,7 @@ pub(crate) struct Process {
     pub(crate) life: Arc<Life>,
     pub(crate) log: Option<Arc<AppendLog>>,
     pub(super) liveness: Option<Arc<Liveness>>,
+    pub(super) captures: Option<Arc<CaptureRouter>>,
     pub(super) factory: Option<Arc<Factory>>,
     pub(super) budget: Arc<Budget>,
     pub(crate) volume: Option<Arc<VolumeGuard>>,
@@ -141,6 +142,7 @@ impl Node {
             life: life.clone(),
             log: None,
             liveness: None,
+            captures: None,
             factory: None,
             volume: None,
             supervisor: Weak::new(),
@@ -199,8 +201,9 @@ impl Node {
             .plan
             .faults
             .contains(&Kind::SlowTransfer)
-            .then(|| captures::subscribe(&front, around))
+            .then(|| captures::subscribe(&front, around, liveness.clone()).map(Arc::new))
             .transpose()?;
+        process.captures.clone_from(&captures);
         let starting = Starting {
             replica: self.replica,
             files: files.clone(),

@@ -132,7 +132,7 @@ pub(super) struct Starting {
     pub(super) factory: Arc<Factory>,
     pub(super) front: Arc<dyn Session>,
     pub(super) budget: Arc<Budget>,
-    pub(super) captures: Option<CaptureRouter>,
+    pub(super) captures: Option<Arc<CaptureRouter>>,
 }
 
 impl Starting {

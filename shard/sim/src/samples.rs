@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use odgm_checker::history::{Action, Answer, Wanted};
 use odgm_shard_protocol::object::ReplicaId;
+use odgm_transport::KeyExpr;
 use openraft_rt::AsyncRuntime;
 
 use super::client::{Client, session_name};
@@ -16,8 +18,9 @@ use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
 use super::{transfers, world};
 
-/// The number of the client.
+/// The numbers of the clients.
 const SAMPLER: u64 = 3;
+const DELAYED_PUBLISHER: u64 = 4;
 /// The start of the ids of captured keys.
 const STORED: &str = "fleet%2F%2F";
 /// Time after which an election has ended, and a killed node is back.
@@ -163,6 +166,30 @@ impl Sampler {
         self.check().await;
     }
 
+    /// Delays a sample for as long as another node is frozen, as if that had to forward it. If the sample undoes a command
+    /// of that time, its key must be reported.
+    pub(super) async fn through_frozen_nodes(mut self) {
+        let cluster = self.client.cluster.clone();
+        let publisher = Client::new(cluster.clone(), 1, DELAYED_PUBLISHER);
+        for (number, stall) in (0..).zip([300, 800, 1_400].map(Duration::from_millis)) {
+            let Some((node, running)) = cluster.serving(1) else { return };
+            let (object, frozen) =
+                (self.object("door", number), cluster.life(node % cluster.around.plan.nodes + 1));
+            cluster.around.front.slow_down(&session_name(1, DELAYED_PUBLISHER), &name(node), stall);
+            frozen.iter().for_each(|life| life.freeze());
+            publisher.send_sample(own_name(&object), Some("open"));
+            join(SimulatedRuntime::sleep(stall), self.command(&object, Some("shut"))).await;
+            frozen.iter().for_each(|life| life.thaw());
+            SimulatedRuntime::sleep(CALM).await;
+            let captures = cluster.with_node(node, |node| node.process.as_ref()?.captures.clone()).flatten();
+            let reported = running.in_process(async { captures.map(|it| it.unordered()) }).await;
+            if !reported.into_iter().flatten().any(|it| it.key == own_name(&object).as_str()) {
+                self.check().await;
+            }
+            self.command(&object, Some("shut")).await;
+        }
+    }
+
     async fn check(&self) {
         self.check_or(&self.expected).await;
     }
@@ -183,7 +210,7 @@ impl Sampler {
     }
 
     fn publish(&mut self, object: &str, state: State) {
-        self.client.send_sample(object.replace(STORED, "fleet/").try_into().expect("a valid key"), state);
+        self.client.send_sample(own_name(object), state);
         self.expected.insert(object.to_owned(), state);
     }
 
@@ -209,6 +236,10 @@ impl Sampler {
         let answer = self.client.decide(object, &Action::Read).await?;
         Some(if let Answer::Value { value, .. } = answer { Some(value) } else { None })
     }
+}
+
+fn own_name(object: &str) -> KeyExpr<'static> {
+    object.replace(STORED, "fleet/").try_into().expect("a valid key")
 }
 
 fn other_than(state: State) -> State {

@@ -46,6 +46,8 @@ pub enum Scenario {
     RebuildAfterAnUnsentWrite,
     /// A follower whose clock is an hour ahead receives a sample after a later command, and then leads.
     LateSampleWithAFastClock,
+    /// A sample waits in a node that is frozen for a moment, and a later command overtakes it.
+    SampleInAFrozenNode,
     /// A follower whose clock is an hour ahead gets a sample and a later command in a snapshot, and then leads.
     SnapshotWithAFastClock,
     /// After all clocks were set back, a replica restarts, leads, sets a TTL, and hands over to one that kept running.
@@ -97,6 +99,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         }
         Scenario::RestartWithAnEarlyClock => lead_after_a_restart(cluster, client, -HOUR_NS).await,
         Scenario::RestartWithAFastClock => Sampler::new(cluster).before_a_fast_clock_catches_up().await,
+        Scenario::SampleInAFrozenNode => Sampler::new(cluster).through_frozen_nodes().await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::NodeResumes { stays_connected } => resume_node(cluster, &client, stays_connected).await,
         Scenario::RebuildAfterAnUnsentWrite => {

@@ -120,6 +120,8 @@ bugs! {
     ForgetLostClaim = "forget-lost-claim",
     /// A command does not wait for the captured samples that arrived before it.
     CommandOvertakesSample = "command-overtakes-sample",
+    /// A replica does not check whether a command has overtaken the samples in a stalled node.
+    IgnoreStalls = "ignore-stalls",
     /// A captured sample is taken for an earlier command with the same value.
     SampleMatchesCommand = "sample-matches-command",
     /// A replica orders captured samples and the changes of its leader by its own wall clock.

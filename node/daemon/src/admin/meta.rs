@@ -131,6 +131,10 @@ fn tag(member: &Member, map: &ClusterMap, collection: &CollectionRecord) -> Stri
         ancestors,
         capture
     ]);
+    digest(&facts)
+}
+
+fn digest(facts: &Value) -> String {
     format!(
         "{:x}",
         uuid::Uuid::new_v5(&uuid::Uuid::NAMESPACE_OID, facts.to_string().as_bytes()).as_u64_pair().0
@@ -154,6 +158,13 @@ fn sample(
     }
     if collection.is_volatile() {
         description["volatile"] = true.into();
+        let statuses = member.liveness.statuses();
+        let ids = Vec::from_iter(collection.shards.iter().map(|shard| statuses.memory_id(shard.group)));
+        description["memory_id"] = digest(&json!(ids)).into();
+    }
+    let refilling = refilling(member, collection);
+    if !refilling.is_empty() {
+        description["refilling"] = json!(refilling);
     }
     if !collection.capture.is_empty() {
         // The mirrors of version 0.3 reject a capture with an unknown field.
@@ -173,6 +184,16 @@ fn sample(
         description["capture"] = json!(captures);
     }
     Some(json_sample(KeyExpr::try_from(format!("{prefix}{name}")).ok()?, &description))
+}
+
+/// Returns the partitions whose serving replica has started empty and may lack objects.
+fn refilling(member: &Member, collection: &CollectionRecord) -> Vec<usize> {
+    let is_refilling = |group| {
+        member.server_of(group).and_then(|node| member.liveness.statuses().is_refilling(node, group))
+            == Some(true)
+    };
+    let partitions = collection.shards.iter().enumerate();
+    partitions.filter(|(_, shard)| is_refilling(shard.group)).map(|(partition, _)| partition).collect()
 }
 
 /// Returns the `@meta` description of a collection.

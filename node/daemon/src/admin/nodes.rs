@@ -63,7 +63,8 @@ fn version(program: Program) -> Option<String> {
 
 /// Describes the cluster, and any other clusters with the same root that its nodes have seen.
 pub(super) async fn cluster(admin: &Admin) -> Value {
-    describe_cluster(&admin.member, Some(admin.member.links.cluster()), &ReplicaSurvey::take(admin).await.met)
+    let survey = ReplicaSurvey::take_when_upgraded(admin).await;
+    describe_cluster(&admin.member, Some(admin.member.links.cluster()), &survey.met)
 }
 
 pub(crate) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCluster]) -> Value {
@@ -75,11 +76,13 @@ pub(crate) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCl
     })
 }
 
-/// Switches the cluster to the newest formats. Idempotent.
-pub(super) async fn finalize(member: &Member, system: &SystemShard) -> Result<Value, Refusal> {
+/// Switches the cluster to the newest formats, and waits for the nodes to use them. Idempotent.
+pub(super) async fn finalize(admin: &Admin, system: &SystemShard) -> Result<Value, Refusal> {
+    let member = &admin.member;
     let others = hello_all(&member.links).await.into_iter().map(|hello| (hello.node, hello.program));
     let running = others.chain([(member.node, member.program())]).collect();
     let formats = system.change_if(|map| formats::finalize(map, &running)).await?;
+    ReplicaSurvey::take_when_upgraded(admin).await;
     Ok(json!({"formats": formats}))
 }
 

@@ -2,14 +2,20 @@
 //! drained, removed or replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::votes::{PlacementLimits, Standing, Votes};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 
 use crate::admin::handles::Admin;
 use crate::peers::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport};
+
+/// How long [`ReplicaSurvey::take_when_upgraded`] waits for a node, and how often it asks.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(3);
+const UPGRADE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The nodes that replied, and the replicas that they run.
 #[derive(Debug)]
@@ -19,6 +25,8 @@ pub(crate) struct ReplicaSurvey {
     /// Other clusters with the same root that the nodes have seen.
     pub(crate) met: Vec<OtherCluster>,
     present: BTreeSet<NodeId>,
+    /// The cluster format that the replicas of each node use, if it reports one.
+    formats: BTreeMap<NodeId, u32>,
     groups: BTreeMap<GroupId, Standing>,
     replicas_per_node: usize,
 }
@@ -29,7 +37,9 @@ impl ReplicaSurvey {
         let peers = admin.member.links.peers();
         let asked = peers.into_iter().map(async |(peer, name)| {
             match admin.member.links.ask(peer, &NodeRequest::Replicas).await {
-                Ok(NodeReply::Replicas { replicas, met }) => Some((NodeId(peer.0), name, replicas, met)),
+                Ok(NodeReply::Replicas { replicas, met, formats }) => {
+                    Some((NodeId(peer.0), name, replicas, met, formats))
+                }
                 other => {
                     tracing::debug!(%peer, ?other, "failed to list the replicas of a node");
                     None
@@ -42,11 +52,13 @@ impl ReplicaSurvey {
             admin.member.config.node.name.clone(),
             admin.member.replica_reports(&admin.consistency.supervisor),
             admin.survey.known.met(admin.member.now()),
+            admin.member.shards.formats(),
         );
-        let (mut nodes, mut met) = (BTreeMap::new(), Vec::new());
+        let (mut nodes, mut met, mut formats) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         let mut groups: BTreeMap<GroupId, Standing> = BTreeMap::new();
-        for (node, name, replicas, others) in answered.chain([me]) {
+        for (node, name, replicas, others, used) in answered.chain([me]) {
             met.extend(others);
+            formats.extend(used.map(|used| (node, used)));
             nodes.insert(node, name);
             for ReplicaReport { group, replica, votes } in replicas {
                 let standing = groups.entry(group).or_default();
@@ -59,7 +71,22 @@ impl ReplicaSurvey {
         }
         let present = nodes.keys().copied().collect();
         let replicas_per_node = admin.member.config.limits.replicas_per_node as usize;
-        ReplicaSurvey { nodes, met, present, groups, replicas_per_node }
+        ReplicaSurvey { nodes, met, present, formats, groups, replicas_per_node }
+    }
+
+    /// Queries all nodes until the members that reply use the format of the records, so that a client which is told of
+    /// a format can use its features. Gives up on a node that takes longer than [`UPGRADE_TIMEOUT`].
+    pub(crate) async fn take_when_upgraded(admin: &Admin) -> Self {
+        let deadline = admin.member.now() + UPGRADE_TIMEOUT;
+        loop {
+            let survey = Self::take(admin).await;
+            let map = admin.member.records();
+            let oldest = map.nodes.keys().filter_map(|node| survey.formats.get(node)).min();
+            if oldest.is_none_or(|used| *used >= common_formats(&map)) || admin.member.now() >= deadline {
+                return survey;
+            }
+            tokio::time::sleep(UPGRADE_INTERVAL).await;
+        }
     }
 
     /// Returns the constraints on the placement of replicas.

@@ -11,7 +11,6 @@ use odgm_transport::relay::ServerTls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::server::TlsStream;
 
@@ -103,7 +102,7 @@ impl Tls {
 
 fn server_config(certificate: &ServerTls) -> Result<Arc<ServerConfig>, String> {
     let key = certificate.certified_key().map_err(problem)?;
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(odgm_transport::crypto::provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(problem)?;
     Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(key)))))
 }

@@ -1,7 +1,7 @@
 //! The data shard replicas that run on this node or are waiting to be started or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
@@ -118,6 +118,8 @@ pub(crate) struct Shards {
     memory_history_bytes: Mutex<Option<u64>>,
     /// The last revision of the records that this node has fully reconciled.
     pub(crate) reconciled: AtomicU64,
+    /// The cluster format that the running replicas use, or 0 until the records have been read.
+    pub(crate) formats: AtomicU32,
     /// Notified when a replica may start again after a repair.
     pub(crate) resumed: Notify,
 }
@@ -134,6 +136,12 @@ impl Shards {
     /// Returns the last revision of the records for which no replica remains to be started or stopped.
     pub(crate) fn reconciled(&self) -> u64 {
         self.reconciled.load(Ordering::Relaxed)
+    }
+
+    /// Returns the cluster format that the running replicas use. It follows the records with a delay, because the data
+    /// directory is prepared first.
+    pub(crate) fn formats(&self) -> Option<u32> {
+        Some(self.formats.load(Ordering::Acquire)).filter(|formats| *formats > 0)
     }
 
     /// Returns all running replicas.

@@ -135,6 +135,7 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Replicas => NodeReply::Replicas {
             replicas: context.member.replica_reports(&context.host.supervisor),
             met: context.survey.known.met(context.member.now()),
+            formats: context.member.shards.formats(),
         },
     }
 }

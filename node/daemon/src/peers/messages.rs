@@ -154,6 +154,10 @@ pub(crate) enum NodeReply {
         replicas: Vec<ReplicaReport>,
         /// The clusters.
         met: Vec<OtherCluster>,
+        /// The cluster format that the replicas use, once the node has read its records. Earlier versions omit this
+        /// field.
+        #[serde(default)]
+        formats: Option<u32>,
     },
     /// The cluster's records.
     Records(Box<ClusterMap>),

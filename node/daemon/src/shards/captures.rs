@@ -33,6 +33,8 @@ pub(super) async fn subscribe(
             (name, it.record.capture.iter().filter_map(|spec| usable(spec, it.record.partition_by)).collect())
         })
         .collect();
+    let has_last_values = captures.values().flatten().any(|capture| capture.series.is_none());
+    host.member.liveness.set_forwards_samples(has_last_values);
     // A replica that is moving away may still be serving.
     let is_here = |group| wanted.contains_key(&group) || host.member.shards.get(group).is_some();
     let replicas = map.placed().filter(|placed| is_here(placed.shard.group)).map(|placed| CapturingReplica {

@@ -112,6 +112,9 @@ async fn open(
             .await
             .context("reading the replica")?;
     }
+    if storage == Storage::Memory && assigned.kind != Replication::Raft {
+        host.supervisor.identify_memory(group);
+    }
     Ok((parts, incomplete))
 }
 

@@ -4,6 +4,8 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -45,6 +47,16 @@ impl SmallDisk {
 
     fn data(&self) -> &Path {
         &self.0
+    }
+
+    /// Leaves too little space for values.
+    fn fill(&self) {
+        let free = rustix::fs::statvfs(&self.0).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+        std::fs::write(self.0.join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    }
+
+    fn free(&self) {
+        std::fs::remove_file(self.0.join("filler")).unwrap();
     }
 }
 
@@ -137,8 +149,7 @@ async fn the_retry_of_an_applied_command_gets_its_first_reply_on_a_full_disk() {
         first.push(put(kind, "first", b"1").await.one().timestamp().copied());
     }
 
-    let free = rustix::fs::statvfs(disk.data()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
-    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    disk.fill();
     until("the disk is nearly full", || node.log().contains("accepting only deletes"));
     for (kind, first) in kinds.into_iter().zip(first) {
         put(kind, "second", b"1").await.refused("READ_ONLY");
@@ -242,8 +253,7 @@ async fn a_follower_that_is_out_of_disk_space_takes_no_backlog_from_a_new_leader
     let transfer = || nodes[0].run(&["shard", "transfer", "default/0", "--to", "odgm-1"]).status.success();
     until("the second node leads", || transfer() && revision(&nodes[2], "default") == Some(1));
     let health = || nodes[2].status().unwrap()["health"]["disk"].clone();
-    let free = rustix::fs::statvfs(disk.data()).map(|it| it.f_bavail * it.f_frsize).unwrap();
-    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    disk.fill();
     until("the third node is low on space", || health()["read_only"] == true);
     let last_entry = |node: &Node| node.shard("default").unwrap()["log"]["last"].as_u64().unwrap();
     let before = last_entry(&nodes[2]);
@@ -258,7 +268,7 @@ async fn a_follower_that_is_out_of_disk_space_takes_no_backlog_from_a_new_leader
     until("the third node refuses again", || nodes[2].fetch("/status").contains("no disk space to catch up"));
     // The start has removed the ballast, which makes space for a value or two.
     assert!(last_entry(&nodes[2]) <= before + 3);
-    std::fs::remove_file(disk.data().join("filler")).unwrap();
+    disk.free();
     put(&client, &collection("default"), 9).await.unwrap();
 }
 
@@ -279,8 +289,7 @@ async fn a_restarted_follower_that_is_low_on_disk_space_takes_the_values_that_on
     assert!(tokio::time::timeout(Duration::from_secs(1), uncommitted).await.is_err());
     nodes.kill_all();
 
-    let free = rustix::fs::statvfs(disk.data()).map(|it| it.f_bavail * it.f_frsize).unwrap();
-    std::fs::write(disk.data().join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+    disk.fill();
     nodes.iter_mut().for_each(Node::launch);
     until("a delete is committed", || nodes[0].run(&["delete", "default/o0"]).status.success());
 }
@@ -295,36 +304,89 @@ async fn a_divergent_replica_that_is_out_of_disk_space_applies_deletes_and_then_
     until("equal replicas", || are_equal(&nodes));
 }
 
+/// Starts two nodes with an `mst` partition, and returns the index of the one that serves it.
+fn divergent_pair(disks: &[SmallDisk; 2], capture: &str) -> (Cluster, usize) {
+    let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    let spec =
+        format!("{{name: default, partitions: 1, replicas: 2, replication: mst, capture: [{capture}]}}");
+    settings.push(format!("collections=[{spec}]"));
+    let mut nodes = Cluster::prepare(&Setup { nodes: 2, settings, ..Setup::default() });
+    for (node, disk) in nodes.iter_mut().zip(disks) {
+        node.set(&format!("node.data_dir={}", disk.data().join("data").display()));
+    }
+    nodes.restart();
+    until("one node serves", || nodes.iter().map(|node| node.served("default")).sum::<usize>() == 1);
+    let serving = nodes.await_serving("default");
+    (nodes, serving)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_series_has_each_sample_once_after_its_partition_has_moved_between_low_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = |name| SmallDisk::mount(dir.path().join(name), THIRD_DISK_MIB);
+    let (Some(first), Some(second)) = (mount("first"), mount("second")) else { return };
+    let disks = [first, second];
+    let (nodes, first) = divergent_pair(&disks, "{keys: 'tank/*', series: 1h}");
+    let items = |node: usize| nodes[node].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
+    let await_serving = |node: usize| {
+        until("the partition moves", || nodes[node].served("default") > nodes[1 - node].served("default"));
+    };
+    let (publisher, stop) = (session(nodes[first].endpoint()).await, Arc::new(AtomicBool::new(false)));
+    let publishing = tokio::spawn({
+        let stop = stop.clone();
+        async move {
+            let mut count = 0_u64;
+            while !stop.load(Ordering::Relaxed) {
+                publisher.put("tank/level", format!("{count:4000}")).await.unwrap();
+                count += 1;
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            (count, publisher)
+        }
+    });
+    until("samples are stored", || items(1 - first) > 0);
+    // The second replica has never served when it skips samples, and the first one has just done so.
+    disks[1 - first].fill();
+    for next in [1 - first, first] {
+        until("a replica skips samples", || items(1 - next) > items(next) + 700);
+        disks[1 - next].fill();
+        disks[next].free();
+        await_serving(next);
+        until("it catches up", || items(next) >= items(1 - next));
+    }
+    // While the first replica is paused, the second one serves before it has the entries that it skipped.
+    until("a replica skips samples", || items(first) > items(1 - first) + 300);
+    stop.store(true, Ordering::Relaxed);
+    let (published, _publisher) = publishing.await.unwrap();
+    nodes[first].freeze();
+    disks[1 - first].free();
+    until("the second replica serves", || nodes[1 - first].served("default") > 0);
+    nodes[1 - first].done(&["put", "default/a", "1"]);
+    nodes[first].thaw();
+    until("equal replicas", || are_equal(&nodes));
+    // A sample can arrive after its entry.
+    assert!(items(first) < published + 50, "{} entries for {published} samples", items(first));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
     let dir = tempfile::tempdir().unwrap();
     let mount = |name| SmallDisk::mount(dir.path().join(name), THIRD_DISK_MIB);
     let (Some(first), Some(second)) = (mount("first"), mount("second")) else { return };
     let disks = [first, second];
-    let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
-    let spec = "{name: default, partitions: 1, replicas: 2, replication: mst, capture: [{keys: 'fleet/**'}]}";
-    settings.push(format!("collections=[{spec}]"));
-    let mut nodes = Cluster::prepare(&Setup { nodes: 2, settings, ..Setup::default() });
-    for (node, disk) in nodes.iter_mut().zip(&disks) {
-        node.set(&format!("node.data_dir={}", disk.data().join("data").display()));
-    }
-    nodes.restart();
-    until("one node serves", || nodes.iter().map(|node| node.served("default")).sum::<usize>() == 1);
-    let full = nodes.await_serving("default");
+    let (nodes, full) = divergent_pair(&disks, "{keys: 'fleet/**'}");
     let is_served_by =
         |node: usize| nodes[node].served("default") == 1 && nodes[1 - node].served("default") == 0;
 
-    let filler = disks[full].data().join("filler");
-    let free = rustix::fs::statvfs(disks[full].data()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
     let publisher = session(nodes[full].endpoint()).await;
     let publishing = tokio::spawn(async move {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             publisher.put(format!("fleet/{number}"), "x").await.unwrap();
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
     until("samples are stored", || nodes[1 - full].shard("default").unwrap()["digest"]["items"] != 0);
-    std::fs::write(&filler, vec![1; free as usize - (14 << 20)]).unwrap();
+    disks[full].fill();
     until("the other node serves", || is_served_by(1 - full));
     // A replica covers for its successor from 3 s after a sample.
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -332,7 +394,7 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
     assert!(nodes[full].fetch("/metrics").contains(r#"collection="default",reason="disk_full"} 0"#));
     put(&nodes[full].client().await, &collection("default"), 0).await.unwrap();
 
-    std::fs::remove_file(filler).unwrap();
+    disks[full].free();
     until("the first node serves again, with the value", || is_served_by(full) && are_equal(&nodes));
 }
 

@@ -1,5 +1,6 @@
 //! Clients do not notice planned changes of the serving replica.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -147,6 +148,7 @@ async fn no_plain_put_is_lost_when_a_replica_returns_from_a_pause_or_a_split() {
         let published: u64 = join_all(publishing).await.into_iter().map(Result::unwrap).sum();
         odgm_harness::until("all puts are stored", || (0..3).all(|node| items(node) == before + published));
     }
+    assert!(others.iter().any(|node| cluster[*node].log().contains("two replicas accepted plain puts")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,6 +181,115 @@ async fn a_command_adds_one_sample_to_a_series_when_a_replica_returns_from_a_pau
     let stored = cluster[first].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
     // The command in flight at the change can be repeated on the other replica, which does not know its request id.
     assert!((written..=written + 1).contains(&stored), "{stored} samples for {written} commands");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_does_not_store_the_samples_of_a_series_again_that_waited_during_its_pause() {
+    let spec = "{name: default, partitions: 1, replication: mst, capture: [{keys: 'tank/*', series: 1h}]}";
+    let cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() });
+    let first = preferred(&cluster);
+    let [paused, other] = [1, 2].map(|step| (first + step) % 3);
+    odgm_harness::until("the first replica serves", || {
+        (0..3).all(|node| serves(&cluster, node) == (node == first))
+    });
+    let items = |node: usize| cluster[node].shard("default").unwrap()["digest"]["items"].as_u64().unwrap();
+    let publisher = session(cluster[other].endpoint()).await;
+    zenoh_client::until(&publisher, "odgm/default/0/none", |read| read.codes() == ["NOT_FOUND"]).await;
+
+    cluster[paused].freeze();
+    for number in 0..100 {
+        publisher.put("tank/level", format!("{}", number % 60)).await.unwrap();
+    }
+    odgm_harness::until("the samples are stored", || items(first) == 100);
+    // The node must judge this a pause, and would then store its samples within 5 s.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster[paused].thaw();
+    odgm_harness::until("the node resumes", || cluster[paused].log().contains("resumed after a pause"));
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    odgm_harness::until("equal replicas", || are_equal(&cluster));
+    assert_eq!(items(first), 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_waited_during_a_pause_does_not_revive_a_key_that_its_replica_never_had() {
+    let spec = "{name: default, partitions: 1, replication: mst, capture: [{keys: 'tank/*'}]}";
+    let cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() });
+    let first = preferred(&cluster);
+    let paused = (first + 1) % 3;
+    let publisher = session(cluster[paused].endpoint()).await;
+    zenoh_client::until(&publisher, "odgm/default/0/none", |read| read.codes() == ["NOT_FOUND"]).await;
+
+    cluster[paused].freeze();
+    for key in ["tank/deleted", "tank/kept"] {
+        publisher.put(key, "1").await.unwrap();
+    }
+    // The node must judge this a pause, and be sent none of the following changes.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster[first].done(&["put", "default/deleted", "1"]);
+    cluster[first].done(&["delete", "default/deleted"]);
+    cluster[paused].thaw();
+    let has = |key| cluster[first].run(&["get", key]).status.success();
+    odgm_harness::until("the waiting samples are stored", || has("default/kept"));
+    odgm_harness::until("equal replicas", || are_equal(&cluster));
+    assert!(!has("default/deleted"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn samples_survive_the_failure_of_a_replica_that_has_just_yielded() {
+    let spec = "{name: default, partitions: 1, replication: mst, capture: [{keys: 'tank/*', series: 1h}], \
+                limits: {writes_per_second: 10000}}";
+    let settings = vec![format!("collections=[{spec}]")];
+    let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
+    let [nodes, clients] =
+        [Plane::Cluster, Plane::Clients].map(|plane| Wires::between(&mut cluster, &[plane]));
+    cluster.restart();
+    let servers = |cluster: &Cluster| Vec::from_iter((0..3).filter(|node| serves(cluster, *node)));
+    let first = preferred(&cluster);
+    odgm_harness::until("the first replica serves", || servers(&cluster) == [first]);
+    [&nodes, &clients].iter().for_each(|wires| wires.cut_off(&[first]));
+    odgm_harness::until("another replica serves", || servers(&cluster).len() == 2);
+    let second = servers(&cluster).into_iter().find(|node| *node != first).unwrap();
+    let third = 3 - first - second;
+    let publisher = session(cluster[third].endpoint()).await;
+    zenoh_client::until(&publisher, "odgm/default/0/none", |read| read.codes() == ["NOT_FOUND"]).await;
+
+    nodes.restore();
+    odgm_harness::until("the second replica yields", || {
+        let follows =
+            |node: usize| cluster[node].shard("default").unwrap()["serving"] == format!("odgm-{first}");
+        follows(second) && follows(third)
+    });
+    for number in 0..100 {
+        publisher.put("tank/level", number.to_string()).await.unwrap();
+    }
+    // The serving replica never has this object, and its delete must hold too.
+    publisher.put("tank/deleted", "deleted").await.unwrap();
+    cluster[first].done(&["delete", "default/deleted"]);
+    cluster[second].kill();
+    clients.restore();
+    // Later samples of the same key must not hold the earlier ones back.
+    let stop = Arc::new(AtomicBool::new(false));
+    let publishing = tokio::spawn({
+        let stop = stop.clone();
+        async move {
+            let mut sent = 100;
+            while !stop.load(Ordering::Relaxed) {
+                publisher.put("tank/level", sent.to_string()).await.unwrap();
+                sent += 1;
+                tokio::time::sleep(PAUSE).await;
+            }
+            (sent, publisher)
+        }
+    });
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    stop.store(true, Ordering::Relaxed);
+    let (sent, _publisher) = publishing.await.unwrap();
+    let value = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap()["value"].to_string();
+    let stored = || BTreeSet::from_iter(cluster[first].done(&["export", "default"]).lines().map(value));
+    odgm_harness::until("all samples are stored", || stored().len() >= sent);
+    assert_eq!(stored(), (0..sent).map(|number| format!("\"{number}\"")).collect());
 }
 
 #[tokio::test(flavor = "multi_thread")]

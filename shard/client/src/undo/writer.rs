@@ -188,7 +188,7 @@ impl Writer<'_> {
                 match self.client.edit_in(collection, key, edit, condition, wire::generated_rid()).await {
                     Err(error) if matches!(error.code(), Some(Code::Conflict | Code::Exists)) => {}
                     written => {
-                        *undisturbed = Some(written?.revision).filter(|_| attempt == 0 && !is_restore);
+                        *undisturbed = (attempt == 0 && !is_restore).then_some(written?.revision);
                         return Ok(step.action);
                     }
                 }

@@ -95,7 +95,7 @@ proptest! {
             damaged[at] = byte;
         }
         for bytes in [damaged, [&[1], &bytes[..]].concat(), bytes] {
-            if let Some(changes) = pack::decode(&bytes.clone().into()) {
+            if let Some(changes) = pack::decode(&bytes.into()) {
                 prop_assert_eq!(pack::decode(&pack::encode(&changes)), Some(changes));
             }
         }

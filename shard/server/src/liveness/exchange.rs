@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::message::{Acknowledgement, Message, NodeStatus, decode, encode};
 use super::pause::{Contact, DRAIN_STEP, Pauses};
+use super::stalls::{Stall, Stalls, TICK};
 use super::statuses::{Statuses, clock_error};
 use crate::runtime::{Runtime, unix_ms};
 
@@ -33,6 +34,9 @@ pub struct Liveness {
     /// Copied on write, so that readers share the table.
     pub(crate) statuses: watch::Sender<Arc<Statuses>>,
     pub(crate) pauses: watch::Sender<Pauses>,
+    stalls: Mutex<Stalls>,
+    /// Whether this node looks for its own short pauses.
+    ticks: watch::Sender<bool>,
     /// The wall clock of the runtime, once the rounds have begun.
     wall_clock: OnceLock<fn() -> u64>,
 }
@@ -45,6 +49,8 @@ impl Liveness {
             own: Mutex::default(),
             statuses: watch::Sender::default(),
             pauses: watch::Sender::default(),
+            stalls: Mutex::default(),
+            ticks: watch::Sender::new(false),
             wall_clock: OnceLock::new(),
         })
     }
@@ -96,11 +102,58 @@ impl Liveness {
         }
     }
 
+    /// Sets whether samples of captured keys may pass this node, which then reports its short pauses too.
+    pub fn set_forwards_samples(&self, forwards: bool) {
+        self.ticks.send_if_modified(|ticks| std::mem::replace(ticks, forwards) != forwards);
+    }
+
+    /// See [`Stalls::may_reorder`]. Ask a moment after the sample, because a node forwards and reports at the same time.
+    pub(crate) fn may_reorder(&self, command: Duration, sample: Duration) -> bool {
+        self.stalls.lock().unpoisoned().may_reorder(command, sample)
+    }
+
+    /// Reports the [stalls](super::stalls) of this node, unless it is alone and so should sleep when idle. Never completes.
+    pub(crate) async fn report_stalls<R: Runtime>(&self) {
+        let (mut ticks, mut peers) = (self.ticks.subscribe(), self.links.watch());
+        loop {
+            let _ = ticks.wait_for(|ticks| *ticks).await;
+            let _ = peers.wait_for(|peers| !peers.is_empty()).await;
+            let mut last = R::uptime();
+            while *ticks.borrow() && !peers.borrow().is_empty() {
+                R::sleep(TICK).await;
+                let now = R::uptime();
+                let new = Stall::between(std::mem::replace(&mut last, now), now);
+                let old = self.own.lock().unpoisoned().stall;
+                if new.is_some() || old.is_some_and(|old| !old.is_recent(now)) {
+                    self.update(|own| own.stall = new);
+                }
+            }
+            self.update(|own| own.stall = None);
+        }
+    }
+
+    /// Records the stalls in the statuses of all nodes, when each first appears. Never completes.
+    pub(crate) async fn follow_stalls<R: Runtime>(&self) {
+        let (mut changes, mut known) = (self.statuses.subscribe(), Vec::new());
+        while changes.changed().await.is_ok() {
+            let current =
+                Vec::from_iter(self.statuses().valid().filter_map(|(node, it)| Some((node, it.stall?))));
+            for (_, stall) in current.iter().filter(|reported| !known.contains(*reported)) {
+                self.stalls.lock().unpoisoned().add(*stall, R::uptime());
+            }
+            known = current;
+        }
+    }
+
     /// Records that the process runs. Waits only after a pause.
     async fn beat<R: Runtime>(self: &Arc<Self>, peers: &mut Peers, writes_can_wait: &impl Fn() -> bool) {
         loop {
             let now = R::uptime();
-            let was_paused = self.pauses.borrow().is_overdue(now) && writes_can_wait();
+            let paused = self.pauses.borrow().overdue_since(now);
+            if let Some(stall) = paused.and_then(|since| Stall::between(since, now)) {
+                self.stalls.lock().unpoisoned().add(stall, now);
+            }
+            let was_paused = paused.is_some() && writes_can_wait();
             let contact = if was_paused { self.contact::<R>(peers).await } else { Contact::None };
             peers.mark_unchanged();
             let mut drains = false;
@@ -159,7 +212,7 @@ impl Liveness {
         own.peers = Some(peers.keys().map(|peer| NodeId(peer.0)).collect());
         let epoch = self.links.epoch_of(me).unwrap_or_default();
         self.record(|statuses| statuses.record(NodeId(me.0), epoch, own.clone()));
-        let message = encode(&Message::Status(own.clone()));
+        let message = encode(&Message::Status(Box::new(own.clone())));
         let send = |(peer, name): (PeerId, String)| {
             if self.statuses().needs_parts(NodeId(peer.0), self.links.epoch_of(peer)) {
                 own.clone()

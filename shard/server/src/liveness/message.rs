@@ -1,11 +1,13 @@
 //! The status on the wire. Like every message that belongs to no replica, it is [`NODE_MESSAGE`] followed by JSON.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use super::stalls::Stall;
 
 /// The first byte of a message between nodes that belongs to no replica.
 pub const NODE_MESSAGE: u8 = 2;
@@ -41,6 +43,12 @@ pub struct NodeStatus {
     /// The `mst` and `eventual` replicas that are new, or have restarted in memory, and may lack objects.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) refilling: BTreeSet<GroupId>,
+    /// The [id](super::Statuses::memory_id) of the objects of each replica that is only in memory, once it has them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) memory_ids: BTreeMap<GroupId, Option<u64>>,
+    /// Its last pause, for a few seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stall: Option<Stall>,
     /// Whether it is about to stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) leaving: bool,
@@ -66,7 +74,7 @@ pub(super) struct Acknowledgement {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Message {
-    Status(NodeStatus),
+    Status(Box<NodeStatus>),
     Vitals { stalled: bool, stopped: Vec<GroupId> },
     Room { short: bool, behind: Option<Behind> },
     Serving { groups: Vec<(GroupId, u64)>, ready: Option<bool> },
@@ -82,7 +90,7 @@ impl NodeStatus {
 
     pub(super) fn apply(&mut self, message: Message) {
         match message {
-            Message::Status(status) => *self = status,
+            Message::Status(status) => *self = *status,
             Message::Vitals { stalled, stopped } => (self.stalled, self.stopped) = (stalled, stopped),
             Message::Room { short, behind } => (self.low, self.behind) = (short, behind),
             Message::Serving { groups, ready } => {

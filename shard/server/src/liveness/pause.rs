@@ -57,6 +57,11 @@ impl Pauses {
         self.gap(now) > LONGEST_GAP
     }
 
+    /// Returns when the pause began that the next beat has yet to judge.
+    pub(super) fn overdue_since(&self, now: Duration) -> Option<Duration> {
+        self.last.filter(|_| self.is_overdue(now))
+    }
+
     /// Returns whether a write that was read at this time must be refused.
     pub(crate) fn is_stale(&self, arrived: Duration) -> bool {
         self.steps_left > 0 || arrived < self.drained

@@ -67,7 +67,7 @@ impl Statuses {
 
     /// Records the status of a process.
     pub fn record(&mut self, node: NodeId, epoch: u64, status: NodeStatus) {
-        self.receive(node, epoch, Message::Status(status));
+        self.receive(node, epoch, Message::Status(Box::new(status)));
     }
 
     pub(super) fn receive(&mut self, node: NodeId, epoch: u64, message: Message) {
@@ -140,6 +140,11 @@ impl Statuses {
     /// Returns whether a replica has started empty and may still lack objects, or `None` if its node has not reported.
     pub fn is_refilling(&self, node: NodeId, group: GroupId) -> Option<bool> {
         Some(self.nodes.get(&node)?.status.refilling.contains(&group))
+    }
+
+    /// Returns the id of the objects of a partition that is only in memory. It changes when all replicas have lost them.
+    pub fn memory_id(&self, group: GroupId) -> Option<u64> {
+        self.valid().filter_map(|(_, status)| *status.memory_ids.get(&group)?).min()
     }
 
     /// Returns the last round trip to a node, unless it has expired.

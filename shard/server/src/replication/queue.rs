@@ -120,7 +120,7 @@ impl Queue {
     pub(super) fn submit(&self, command: Command) -> Result<oneshot::Receiver<Result<Outcome>>> {
         let bytes = size(&command) as u64;
         let taken =
-            self.budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
+            self.budget.try_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
         if taken.is_err() {
             return Err(Error::Busy("too many bytes of commands are in flight in this shard"));
         }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectId;
@@ -321,7 +322,8 @@ impl<R: Runtime> RequestHandler<R> {
         let admitted = parsed.flatten().and_then(|mut command| {
             // A divergent replica that has just stopped serving may be the only one to have received it.
             let is_divergent = self.state.capabilities().maintained_by == MaintainedBy::EachReplica;
-            if !(is_divergent && self.status.borrow().role == Role::Following) {
+            let is_following = is_divergent && self.status.borrow().role == Role::Following;
+            if !is_following {
                 self.check_serving()?;
             }
             if let Some(command) = &mut command {
@@ -329,6 +331,9 @@ impl<R: Runtime> RequestHandler<R> {
                 self.check_restored()?;
                 self.check_disk_space(command)?;
                 self.check_quota(command)?;
+                if is_following && self.state.is_yielding() {
+                    self.shared_puts.fetch_add(1, Ordering::Relaxed);
+                }
             }
             Ok(command)
         });

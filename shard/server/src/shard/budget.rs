@@ -301,7 +301,7 @@ impl StreamPermit {
 }
 
 fn take(free: &AtomicUsize, wanted: usize) -> bool {
-    free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(wanted)).is_ok()
+    free.try_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(wanted)).is_ok()
 }
 
 /// A part of the budget, released on drop.

@@ -19,6 +19,7 @@ mod earlier;
 mod earlier_names;
 pub(super) mod inbox;
 mod known;
+mod overtaken;
 mod probes;
 mod publishers;
 mod reads;

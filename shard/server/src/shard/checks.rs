@@ -220,6 +220,11 @@ impl<R: Runtime> RequestHandler<R> {
         quota.check_rate(partitions, &command.operation, &self.write_rate)
     }
 
+    /// Counts the writes of another replica towards the write rate.
+    pub(super) fn spend_write_rate(&self, writes: u64) {
+        self.limits.borrow().quota.spend_rate(self.encoder.shard().partitions, writes, &self.write_rate);
+    }
+
     /// Rejects the request if this replica has no state yet, because every key looks absent while it is being
     /// filled.
     fn check_state(&self) -> Result<(), Refusal> {

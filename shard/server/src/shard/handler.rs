@@ -3,7 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use odgm_shard_protocol::protocol::refusal::repartitioning;
@@ -69,6 +69,8 @@ pub(super) struct RequestHandler<R: Runtime> {
     /// The formats that all nodes can read.
     pub(super) formats: Arc<AtomicU32>,
     pub(super) horizon: ReadHorizon,
+    /// The plain puts and deletes that this replica has accepted while it was [yielding](ShardState::is_yielding).
+    pub(super) shared_puts: AtomicU64,
     /// Cancelled when the shard closes, which ends all streams.
     pub(super) stop: CancellationToken,
     pub(super) runtime: std::marker::PhantomData<fn() -> R>,

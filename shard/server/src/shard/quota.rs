@@ -111,6 +111,13 @@ impl Quota {
         ))
     }
 
+    /// Consumes the tokens for writes that have happened, but at most those of a second.
+    pub(super) fn spend_rate<I: Instant>(&self, partitions: u32, writes: u64, rate: &WriteRate<I>) {
+        if let Some(share) = self.writes_per_second.map(|limit| share_of(limit, partitions)) {
+            rate.take(writes.min(share), share, I::now());
+        }
+    }
+
     /// Returns the refusal for a command that exceeds a share.
     pub(super) fn refusal(&self, exceeded: Exceeded) -> Refusal {
         let Exceeded { resource, share, used } = exceeded;
@@ -229,6 +236,17 @@ mod tests {
     use super::*;
     use crate::runtime::CoreRuntime;
     use crate::state::{Condition, ObjectTable};
+
+    #[test]
+    fn the_writes_of_another_replica_count_toward_the_rate_limit() {
+        let quota = Quota { writes_per_second: Some(20), ..Quota::default() };
+        let left_after = |writes| {
+            let rate = WriteRate::<<CoreRuntime as AsyncRuntime>::Instant>::default();
+            quota.spend_rate(2, writes, &rate);
+            rate.0.lock().unpoisoned().map(|(free, _)| free as i64)
+        };
+        assert_eq!([4, 1000].map(left_after), [Some(6), Some(0)]);
+    }
 
     #[test]
     fn write_rejected_for_capacity_does_not_count_toward_the_rate_limit() {

@@ -1,5 +1,6 @@
 //! The steps of a [hand-over](super::handover) that a node performs on the leader and on its successor.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -73,6 +74,18 @@ impl<R: Runtime> ObjectShard<R> {
 
     pub(crate) fn session(&self) -> Arc<dyn Session> {
         self.session.clone()
+    }
+
+    /// Warns of the plain puts that the replica has accepted beside another since the last call.
+    pub(crate) fn warn_of_shared_puts(&self) {
+        let puts = self.handler.shared_puts.swap(0, Ordering::Relaxed);
+        if puts > 0 {
+            tracing::warn!(
+                shard = self.name(),
+                puts,
+                "two replicas accepted plain puts after a split or pause; those that reached both were applied twice"
+            );
+        }
     }
 
     /// Returns the collection and the partition, as in `users/0`.

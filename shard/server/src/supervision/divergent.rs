@@ -112,7 +112,8 @@ impl<R: Runtime> Supervisor<R> {
                     continue;
                 };
                 if begun.insert(group) {
-                    let task = R::spawn(hand_over(mst, object, self.mst_router.links().clone()));
+                    let handing_over = hand_over(mst, object.clone(), self.mst_router.links().clone());
+                    let task = R::spawn(handing_over.map(move |()| object.warn_of_shared_puts()));
                     running.push(async move { (group, task.await).0 });
                 }
             }
@@ -152,7 +153,7 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
         if !(object.answers() || mst.is_yielding()) || planted(Bug::ResignAtOnce) {
             return mst.resign(None);
         }
-        let peer = PeerId(successor.node.0);
+        let peer = PeerId(successor.0);
         let nodes = links.peers().into_keys().map(|node| NodeId(node.0)).collect();
         let reply = links.ask(peer, &Message::Successor { group, nodes }).await;
         let mut is_due = || {
@@ -177,7 +178,7 @@ async fn hand_over<R: Runtime>(mst: Arc<MstShard<R>>, object: Arc<ObjectShard<R>
                     await_requests(&object, &links).await;
                     if mst.successor() == Some(successor) {
                         unconnected.warn(&object.name());
-                        return mst.resign(Some(successor.node));
+                        return mst.resign(Some(successor));
                     }
                 }
             }
@@ -203,8 +204,9 @@ async fn pass_partition<R: Runtime>(
     mst: &MstShard<R>,
     object: &Arc<ObjectShard<R>>,
     links: &Links,
-    successor: ReplicaRecord,
+    successor: NodeId,
 ) -> Option<()> {
+    let successor = mst.others().into_iter().find(|other| other.node == successor)?;
     mst.fill(successor).await.ok()?;
     let (group, peer, began) = (mst.group(), PeerId(successor.node.0), R::uptime());
     // A successor that has been away would serve old values. It receives the later writes as they happen.
@@ -216,7 +218,7 @@ async fn pass_partition<R: Runtime>(
     R::select2(mst.exchange_with(successor), impatient).await;
     let unconnected = Unconnected::to::<R>(peer, object.session(), links).await;
 
-    let departure = object.depart().filter(|_| mst.successor() == Some(successor))?;
+    let departure = object.depart().filter(|_| mst.successor() == Some(successor.node))?;
     links.ask(peer, &Message::StandBy { group, term: departure.term }).await.ok()?;
     await_requests(object, links).await;
     // Closing is final, so a successor that has failed meanwhile must not cause it.

@@ -127,7 +127,7 @@ impl<R: Runtime> Supervisor<R> {
         self.mst_router.liveness.statuses().is_refilling(node, group) == Some(false)
     }
 
-    fn me(&self) -> NodeId {
+    pub(super) fn me(&self) -> NodeId {
         NodeId(self.links().me().0)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join4;
+use futures_util::future::{join3, join5};
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
@@ -23,9 +23,11 @@ impl<R: Runtime> Supervisor<R> {
     /// Probes the disk, reports to the other nodes and hands partitions over to them. Never completes.
     pub fn watch_disks(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let rounds =
-                self.mst_router.liveness.run::<R>(|| self.round(), || self.mst_router.has_replicas());
-            join4(rounds, self.follow_nodes(), self.hand_over_divergent(), self.complete_refills()).await;
+            let liveness = &self.mst_router.liveness;
+            let rounds = liveness.run::<R>(|| self.round(), || self.mst_router.has_replicas());
+            let rounds = join3(rounds, liveness.report_stalls::<R>(), liveness.follow_stalls::<R>());
+            let (refills, memory_ids) = (self.complete_refills(), self.agree_on_memory_ids());
+            join5(rounds, self.follow_nodes(), self.hand_over_divergent(), refills, memory_ids).await;
         })
     }
 

@@ -158,6 +158,14 @@ fn a_sample_undoes_no_later_command() {
 }
 
 #[test]
+fn a_sample_that_a_command_overtakes_in_a_stalled_node_is_reported() {
+    for kind in [Raft, Mst] {
+        let plans = plans(kind, &[Kind::SlowTransfer]).map(|plan| Plan { nodes: 3, shards: 1, ..plan });
+        search(Bug::IgnoreStalls, plans, 1, Some(Scenario::SampleInAFrozenNode), &["the newest write wins"]);
+    }
+}
+
+#[test]
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
     finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 3, "the newest write wins");
 }

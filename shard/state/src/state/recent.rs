@@ -35,7 +35,7 @@ pub struct RecentHeads(Cache<ObjectId, Option<StoredHead>, UnitWeighter, RandomS
 
 impl Default for RecentHeads {
     fn default() -> Self {
-        RecentHeads(Cache::with(HEADS, HEADS as u64, UnitWeighter, RandomState::new(), Default::default()))
+        RecentHeads(Cache::with(HEADS as u64, UnitWeighter, RandomState::new(), Default::default()))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Samples whose order a replica cannot know: it keeps the newer value where it can tell, and otherwise reports the key.
 
+use std::time::Duration;
+
 use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually};
 use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::task::block_in_place;
@@ -38,6 +40,54 @@ async fn a_sample_that_replaces_a_recent_command_in_a_failover_is_reported_until
     eventually("only that key is reported", async || reports(successor, "fleet/mode")).await;
     put(&client, "fleet/mode", "certain").await;
     eventually("the warning ends", async || !reports(successor, "fleet/mode")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_waits_in_a_paused_node_and_undoes_a_delete_is_reported() {
+    for kind in ["raft", "mst"] {
+        let cluster = start(kind);
+        let serving = cluster.await_serving("fleet");
+        let (paused, serving) = (&cluster[(serving + 1) % 3], &cluster[serving]);
+        let (robot, operator) = (session(paused.endpoint()).await, session(serving.endpoint()).await);
+        let delete = || ask(&operator, "odgm/@cmd/fleet/*/door?op=delete", None);
+        await_capture(&robot, "fleet").await;
+        // If a busy machine extends the pause beyond a lease, the samples are lost.
+        eventually("the delete is undone", async || {
+            paused.freeze();
+            for (key, value) in [("fleet/door", "open"), ("fleet/door", "open"), ("fleet/light", "on")] {
+                put(&robot, key, value).await;
+            }
+            // A shorter pause is no stall.
+            tokio::time::sleep(Duration::from_millis(600)).await;
+            delete().await;
+            paused.thaw();
+            await_capture(&robot, "fleet").await;
+            !ask(&operator, "fleet/door", None).await.samples.is_empty()
+        })
+        .await;
+        eventually("only that key is reported", async || reports(serving, "fleet/door")).await;
+        delete().await;
+        eventually("the warning ends", async || !reports(serving, "fleet/door")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_whose_timestamp_precedes_the_command_that_it_undoes_is_reported() {
+    let node = Node::start_with(None, &[&collections("replication: raft")]);
+    let robot = session(node.endpoint()).await;
+    await_capture(&robot, "fleet").await;
+    let before = robot.new_timestamp();
+    for key in ["fleet/door", "fleet/arm/angle"] {
+        node.done(&["put", key, "by command"]);
+    }
+    // A shorter delay is usual.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    robot.put("fleet/light", "on").timestamp(before).await.unwrap();
+    robot.put("fleet/door", "open").timestamp(before).await.unwrap();
+    eventually("only that key is reported", async || reports(&node, "fleet/door")).await;
+    node.done(&["put", "fleet/door", "by command"]);
+    robot.delete("fleet/arm/*").timestamp(before).await.unwrap();
+    eventually("a wildcard is reported too", async || reports(&node, "fleet/arm/angle")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,11 +15,11 @@ use super::copies::Copies;
 use super::options::{ExchangePolicy, MstOptions};
 use super::role::Tenure;
 use super::router::{MstRouter, Route};
-use super::table::MstTable;
+use super::table::{MstTable, Reception};
 use super::traffic::Traffic;
 use crate::cluster::ReplicaRecord;
 use crate::replication::log_clock::{LogClock, WallSteps};
-use crate::replication::{ChangeSink, Role, ShardStatus};
+use crate::replication::{ChangeSink, Role, ShardStatus, SkipSink};
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
@@ -46,6 +46,7 @@ pub(super) struct MstContext {
     pub(super) policy: Mutex<ExchangePolicy>,
     pub(super) table: Mutex<MstTable>,
     pub(super) sink: ChangeSink,
+    pub(super) skipped: Mutex<SkipSink>,
     pub(super) router: Arc<MstRouter>,
     pub(super) placement: Mutex<Vec<ReplicaRecord>>,
     /// The clock that times this replica's changes.
@@ -97,7 +98,7 @@ impl MstContext {
     pub(super) fn check_free_space(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
         let has_space =
             self.is_volatile.load(Ordering::Relaxed) || self.router.room().take(message.len() as u64);
-        table.set_has_space(has_space);
+        table.set_reception(Reception { has_space, skipped: self.skipped.lock().unpoisoned().clone() });
         if !has_space {
             self.pending_exchanges.lock().unpoisoned().insert(sender);
         }

@@ -21,6 +21,8 @@ pub(super) struct Handicap {
     pub(super) is_leaving: bool,
     /// Its replica is [refilling](super::copies), and a reachable one is not.
     pub(super) is_refilling: bool,
+    /// Its replica has left the placement, and only holds the partition until it has handed over.
+    pub(super) is_removed: bool,
     /// Its disk is nearly full.
     pub(super) is_avoided: bool,
 }
@@ -30,18 +32,18 @@ pub(super) struct Handicap {
 pub(super) struct RoleFacts {
     /// The reachable replicas, in the order of the placement.
     pub(super) reachable: Vec<(ReplicaRecord, Handicap)>,
-    /// The nodes that are reachable, work and hold the partition, including this one. They may have left the placement.
-    pub(super) holders: Vec<NodeId>,
+    /// The nodes that are reachable, work and hold the partition, including this one.
+    pub(super) holders: Vec<(NodeId, Handicap)>,
 }
 
 /// Who serves a partition, as one replica sees it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Server {
     /// This replica, until it has handed over to the successor, if there is one.
-    Me { successor: Option<ReplicaRecord> },
+    Me { successor: Option<NodeId> },
     /// An earlier holder. This replica goes on storing plain puts until that one reaches its clients, because their
     /// senders cannot repeat them.
-    Yielding { to: ReplicaRecord },
+    Yielding { to: NodeId },
     /// Another node. `is_predecessor` is set if it should hand over to this replica.
     Other { node: NodeId, is_predecessor: bool },
     /// No replica is reachable.
@@ -51,7 +53,7 @@ pub(super) enum Server {
 
 impl Server {
     /// Returns `None` unless this replica holds the partition, and otherwise its successor.
-    pub(super) fn held(self) -> Option<Option<ReplicaRecord>> {
+    pub(super) fn held(self) -> Option<Option<NodeId>> {
         match self {
             Server::Me { successor } => Some(successor),
             Server::Yielding { to } => Some(Some(to)),
@@ -64,7 +66,7 @@ impl Server {
 #[derive(Debug, Default)]
 pub(super) struct Tenure {
     pub(super) server: Server,
-    /// Whether this replica is outside the placement, or its node has a [`Handicap`].
+    /// Whether this replica has a [`Handicap`].
     pub(super) is_handicapped: bool,
     /// Whether it still holds the partition, but no longer writes.
     pub(super) is_closed: bool,
@@ -96,21 +98,17 @@ impl Witnessed {
 pub(super) fn server(me: ReplicaRecord, mut facts: RoleFacts) -> Server {
     facts.reachable.sort_by_key(|(_, handicap)| *handicap);
     let Some(&(preferred, handicap)) = facts.reachable.first() else { return Server::Nobody };
-    let rank = |node: &NodeId| {
-        (facts.reachable.iter().position(|(record, _)| record.node == *node).unwrap_or(usize::MAX), *node)
-    };
-    let holder = facts.holders.iter().copied().min_by_key(rank);
-    let is_preferred = preferred == me;
-    if facts.holders.contains(&me.node) || (holder.is_none() && is_preferred) {
-        let find = |node| facts.reachable.iter().find(|(record, _)| Some(record.node) == node);
-        if let Some(&(to, _)) = find(holder.filter(|holder| *holder != me.node)) {
+    let place = |node| facts.reachable.iter().position(|(record, _)| record.node == node);
+    let first = facts.holders.iter().min_by_key(|(node, handicap)| (*handicap, place(*node), *node));
+    let (holder, is_preferred) = (first.map(|(node, _)| *node), preferred == me);
+    if facts.holders.iter().any(|(node, _)| *node == me.node) || (holder.is_none() && is_preferred) {
+        if let Some(to) = holder.filter(|holder| *holder != me.node) {
             return Server::Yielding { to };
         }
         // A replica with a nearly full disk cannot catch up, so it takes over from no equal.
-        let is_equal =
-            handicap != Handicap::default() && find(Some(me.node)).is_some_and(|own| own.1 == handicap);
+        let is_equal = handicap != Handicap::default() && first.is_some_and(|(_, own)| *own == handicap);
         let can_succeed = !(is_preferred || is_equal || handicap.is_leaving || handicap.is_withdrawn);
-        return Server::Me { successor: can_succeed.then_some(preferred) };
+        return Server::Me { successor: can_succeed.then_some(preferred.node) };
     }
     Server::Other { node: holder.unwrap_or(preferred.node), is_predecessor: is_preferred }
 }
@@ -122,19 +120,25 @@ mod tests {
     use super::*;
 
     /// Each letter describes a node of the placement: `.` is healthy, `w` withdrawn, `l` leaving, `r` refilling, `a`
-    /// avoided and `-` unreachable. Returns the decisions of the nodes 1 to 3.
+    /// avoided and `-` unreachable. Further nodes have left it. Returns the decisions of the nodes 1 to 3.
     fn decide(nodes: &str, holders: &[u64]) -> [String; 3] {
         let record = |id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) };
-        let reachable = (1..).zip(nodes.chars()).filter(|(_, state)| *state != '-').map(|(id, state)| {
-            let (is_withdrawn, is_leaving, is_avoided) = (state == 'w', state == 'l', state == 'a');
-            (record(id), Handicap { is_withdrawn, is_leaving, is_refilling: state == 'r', is_avoided })
-        });
+        let state = |id: u64| nodes.chars().nth(id as usize - 1);
+        let handicap = |id| Handicap {
+            is_withdrawn: state(id) == Some('w'),
+            is_leaving: state(id) == Some('l'),
+            is_refilling: state(id) == Some('r'),
+            is_removed: state(id).is_none(),
+            is_avoided: state(id) == Some('a'),
+        };
+        let reachable = (1..=nodes.len() as u64).filter(|id| state(*id) != Some('-'));
+        let reachable = reachable.map(|id| (record(id), handicap(id)));
         [1, 2, 3].map(|me| {
-            let holders = holders.iter().copied().map(NodeId).collect();
+            let holders = holders.iter().map(|id| (NodeId(*id), handicap(*id))).collect();
             match server(record(me), RoleFacts { reachable: reachable.clone().collect(), holders }) {
                 Server::Me { successor: None } => "serves".to_owned(),
-                Server::Me { successor: Some(next) } => format!("hands to {}", next.node.0),
-                Server::Yielding { to } => format!("yields to {}", to.node.0),
+                Server::Me { successor: Some(next) } => format!("hands to {}", next.0),
+                Server::Yielding { to } => format!("yields to {}", to.0),
                 Server::Other { node, is_predecessor: true } => format!("succeeds {}", node.0),
                 Server::Other { node, is_predecessor: false } => format!("follows {}", node.0),
                 Server::Nobody => "nobody".to_owned(),
@@ -167,6 +171,8 @@ mod tests {
             ("r.-", &[1, 2], ["yields to 2", "serves", "follows 2"]),
             ("lll", &[2], ["succeeds 2", "serves", "follows 2"]),
             ("..", &[3], ["succeeds 3", "follows 3", "hands to 1"]),
+            ("a.", &[1, 3], ["hands to 2", "succeeds 1", "yields to 1"]),
+            ("rr", &[1, 3], ["yields to 3", "follows 3", "hands to 1"]),
             ("ww", &[3], ["succeeds 3", "follows 3", "serves"]),
             ("--", &[], ["nobody", "nobody", "nobody"]),
         ] {

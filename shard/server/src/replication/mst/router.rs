@@ -15,7 +15,6 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
 use tokio::sync::{mpsc, watch};
 
-use crate::cluster::ReplicaRecord;
 use crate::liveness::Liveness;
 use crate::replication::Room;
 use crate::{Error, Result};
@@ -59,9 +58,9 @@ pub struct MstRouter {
     /// The replicas that cannot serve: one of a node, or all of them.
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
     pub(crate) liveness: Arc<Liveness>,
-    /// The partitions that this node [holds](super::role), each with the replica to hand it over to. They are held only
+    /// The partitions that this node [holds](super::role), each with the node to hand it over to. They are held only
     /// while a supervisor receives this.
-    pub(crate) held: watch::Sender<BTreeMap<GroupId, Option<ReplicaRecord>>>,
+    pub(crate) held: watch::Sender<BTreeMap<GroupId, Option<NodeId>>>,
 }
 
 /// The group, target and sender of a message.
@@ -153,7 +152,7 @@ impl MstRouter {
     }
 
     /// Records that a partition is held, with its successor, or with `None` that it is not.
-    pub(super) fn hold(&self, group: GroupId, held: Option<Option<ReplicaRecord>>) {
+    pub(super) fn hold(&self, group: GroupId, held: Option<Option<NodeId>>) {
         self.held.send_if_modified(|groups| match held {
             Some(successor) => groups.insert(group, successor) != held,
             None => groups.remove(&group).is_some(),

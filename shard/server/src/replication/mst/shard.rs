@@ -35,7 +35,7 @@ use crate::cluster::ReplicaRecord;
 use crate::cluster::program::DIVERGENT_HAND_OVER;
 use crate::replication::log_clock::{LogClock, LogTime};
 use crate::replication::queue::{self, Queue, stopped};
-use crate::replication::{Capabilities, ChangeSink, MaintainedBy, Role, ShardState, ShardStatus};
+use crate::replication::{Capabilities, ChangeSink, MaintainedBy, Role, ShardState, ShardStatus, SkipSink};
 use crate::runtime::Runtime;
 use crate::state::view::ViewSource;
 use crate::state::{Command, ObjectView, Outcome};
@@ -107,6 +107,7 @@ impl<R: Runtime> MstShard<R> {
             options,
             table: Mutex::new(table),
             sink,
+            skipped: Mutex::new(Arc::new(|_, _, _| {})),
             router,
             placement: Mutex::new(placement),
             clock,
@@ -174,8 +175,8 @@ impl<R: Runtime> MstShard<R> {
         self.context.tenure.lock().unpoisoned().server.held().is_some()
     }
 
-    /// Returns the replica that this one should hand the partition over to.
-    pub(crate) fn successor(&self) -> Option<ReplicaRecord> {
+    /// Returns the node that this replica should hand the partition over to.
+    pub(crate) fn successor(&self) -> Option<NodeId> {
         self.context.tenure.lock().unpoisoned().server.held()?
     }
 
@@ -367,8 +368,22 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.context.is_stale(arrived)
     }
 
+    fn has_unjudged_pause(&self, now: Duration) -> bool {
+        self.context.is_resuming(now)
+    }
+
     fn has_successor(&self) -> bool {
         self.successor().is_some()
+    }
+
+    fn can_write_alone(&self, node: NodeId) -> bool {
+        let router = &self.context.router;
+        let is_leaving = router.liveness.statuses().valid().any(|(id, status)| id == node && status.leaving);
+        router.sees(node) && !router.is_withdrawn(node, self.context.group) && !is_leaving
+    }
+
+    fn report_skipped(&self, sink: SkipSink) {
+        *self.context.skipped.lock().unpoisoned() = sink;
     }
 
     fn is_yielding(&self) -> bool {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odgm_shard_protocol::model::{MarkedTopic, Operation, Upkeep};
-use odgm_shard_protocol::object::{ObjectKey, ReplicaId};
+use odgm_shard_protocol::object::{ObjectKey, ReplicaId, Value};
 use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
 
 use self::items::{items, read_fingerprint};
@@ -24,6 +24,7 @@ use super::agreement::Agreement;
 use super::edit::{Edit, EditResult, EditTimes, Tombstones, read_entry, read_item};
 use super::item::{self, AGREEMENT, Entry};
 use super::tree::{Delta, Fingerprint, Range, Tree};
+use crate::replication::SkipSink;
 use crate::runtime::ntp64;
 use crate::state::counters::Counters;
 use crate::state::index::{StoredSettings, read_settings};
@@ -55,6 +56,30 @@ pub struct Merged {
     pub left_out: u64,
 }
 
+/// The conditions under which [`MstTable::merge`] takes the entries of a message.
+pub(super) struct Reception {
+    /// Without free disk space, it applies deletions and skips values.
+    pub(super) has_space: bool,
+    pub(super) skipped: SkipSink,
+}
+
+impl std::fmt::Debug for Reception {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reception").field("has_space", &self.has_space).finish_non_exhaustive()
+    }
+}
+
+impl Reception {
+    fn report(&self, slot: &[u8], value: Option<&Value>, time: u64) -> Result<()> {
+        let key = match item::Slot::parse(slot)? {
+            item::Slot::Key(key) => key,
+            item::Slot::Object(object) => ObjectKey { object, entry: None },
+        };
+        (self.skipped)(&key, value, time);
+        Ok(())
+    }
+}
+
 /// A pending adjustment of deadlines.
 #[derive(Debug, Clone, Copy)]
 struct Move {
@@ -83,8 +108,7 @@ pub struct MstTable {
     newest: u64,
     /// Deadline adjustments pending after wall-clock steps, in order.
     moves: Vec<Move>,
-    /// See [`MstTable::set_has_space`].
-    has_space: bool,
+    reception: Reception,
     /// Set when memory and disk may have diverged; every later call fails.
     broken: bool,
 }
@@ -125,7 +149,7 @@ impl MstTable {
             tombstones,
             newest,
             moves: Vec::new(),
-            has_space: true,
+            reception: Reception { has_space: true, skipped: Arc::new(|_, _, _| {}) },
             broken: false,
         })
     }
@@ -221,9 +245,8 @@ impl MstTable {
         Ok(written)
     }
 
-    /// Without free disk space, [`MstTable::merge`] applies deletions and skips values.
-    pub(super) fn set_has_space(&mut self, has_space: bool) {
-        self.has_space = has_space;
+    pub(super) fn set_reception(&mut self, reception: Reception) {
+        self.reception = reception;
     }
 
     /// Merges the entries that another replica sent at the given time of its clock. A message sent before the
@@ -245,7 +268,9 @@ impl MstTable {
             return Ok(Merged::default());
         }
         let sent = entries.len();
-        entries.retain(|entry| self.has_space || entry.value().is_none());
+        for entry in entries.extract_if(.., |entry| !self.reception.has_space && entry.value().is_some()) {
+            self.reception.report(&entry.slot, entry.value(), entry.stamp.time)?;
+        }
         let left_out = (sent - entries.len()) as u64;
         Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }
@@ -274,7 +299,12 @@ impl MstTable {
         let mut edit = self.edit(view.as_ref(), now)?;
         edit.counters.log_time = edit.counters.log_time.max(now);
         for entry in entries {
-            merged.taken += u64::from(edit.merge(entry)?);
+            let deletion = entry.value().is_none().then(|| (entry.slot.clone(), entry.stamp.time));
+            let is_taken = edit.merge(entry)?;
+            merged.taken += u64::from(is_taken);
+            if let Some((slot, time)) = deletion.filter(|_| is_taken) {
+                self.reception.report(&slot, None, time)?;
+            }
         }
         merged.changes = self.commit(edit, durability)?;
         Ok(merged)
@@ -286,7 +316,7 @@ impl MstTable {
         marks.retain(|it| {
             it.is_valid() && view.topic_mark(it.mark, &it.key).is_ok_and(|own| own < Some(it.time))
         });
-        if self.has_space && !marks.is_empty() {
+        if self.reception.has_space && !marks.is_empty() {
             let command = Command { rid: None, operation: Operation::Upkeep(Upkeep::AdoptTopics(marks)) };
             // This command must not make the table forget a request id.
             self.write(vec![command], now, u64::MAX, Durability::Now)?;

@@ -41,15 +41,6 @@ impl MstContext {
         let (me, statuses) = (NodeId(router.links().me().0), router.liveness.statuses());
         let hands_over = self.may_hand_over.load(Ordering::Relaxed) && router.held.receiver_count() > 0;
         let is_placed = placement.iter().any(|record| record.replica == self.me);
-        let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
-        let has_source =
-            placement.iter().any(|record| router.sees(record.node) && !is_refilling(record.node));
-        let handicap = |node| Handicap {
-            is_withdrawn: router.is_withdrawn(node, self.group),
-            is_leaving: hands_over && statuses.valid().any(|(id, status)| id == node && status.leaving),
-            is_refilling: hands_over && has_source && is_refilling(node),
-            is_avoided: router.is_avoided(node),
-        };
         let witnessed = |node, holds| Witnessed { node, holds, round: statuses.round() };
         let (mut holds, before) = (hands_over && tenure.server.held().is_some(), tenure.server);
         match cause {
@@ -67,6 +58,16 @@ impl MstContext {
         tenure.witnessed.take_if(|witnessed| !witnessed.correct(&mut holders, statuses.round()));
         holders.retain(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group));
         let reachable = placement.iter().filter(|record| router.sees(record.node));
+        let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
+        let has_source = reachable.clone().map(|it| &it.node).chain(&holders).any(|it| !is_refilling(*it));
+        let handicap = |node| Handicap {
+            is_withdrawn: router.is_withdrawn(node, self.group),
+            is_leaving: hands_over && statuses.valid().any(|(id, status)| id == node && status.leaving),
+            is_refilling: hands_over && has_source && is_refilling(node),
+            is_removed: !placement.iter().any(|record| record.node == node),
+            is_avoided: router.is_avoided(node),
+        };
+        let holders = holders.iter().map(|node| (*node, handicap(*node))).collect();
         let reachable = reachable.map(|record| (*record, handicap(record.node))).collect();
         tenure.server =
             role::server(ReplicaRecord { replica: self.me, node: me }, RoleFacts { reachable, holders });
@@ -75,9 +76,7 @@ impl MstContext {
         let (role, serving) = match tenure.server {
             Server::Me { .. } if tenure.is_closed => (Role::Following, Some(me)),
             Server::Me { .. } => (Role::Serving, Some(me)),
-            Server::Yielding { to: ReplicaRecord { node, .. } } | Server::Other { node, .. } => {
-                (Role::Following, Some(node))
-            }
+            Server::Yielding { to: node } | Server::Other { node, .. } => (Role::Following, Some(node)),
             Server::Nobody => (Role::Leaderless, None),
         };
         let has_yielded = matches!(before, Server::Yielding { .. }) && tenure.server != before;

@@ -10,13 +10,16 @@ use std::time::Duration;
 use odgm_shard_protocol::object::ObjectKey;
 
 use self::unmatched::Unmatched;
-use super::sample::{DropReason, HeldSample};
+use super::overtaken::RecentCommands;
+use super::sample::{DropReason, HOLD, HeldSample};
 use super::wildcard::Wildcard;
 use crate::planted::{Bug, planted};
 use crate::state::Step;
 
 /// Maximum number of keys whose `every` interval is tracked. The samples of further keys are not delayed.
 const MAX_KEYS: usize = 1 << 18;
+/// A key that has skipped this many samples takes any change for one of them.
+const MAX_THINNED: usize = 16;
 /// The delay of a sample that equals a change other than the last one. If it is only late, the next sample follows.
 const DOUBT: Duration = Duration::from_secs(1);
 /// A backlog that remembers anything is swept every second, so a longer gap between its uses is a pause of the process.
@@ -41,6 +44,8 @@ pub(super) struct Taken {
     pub(super) arrived: Duration,
     /// Whether it may precede the last change of its key.
     pub(super) is_unordered: bool,
+    /// The uptime of a recent command on its key, which has overtaken it if a node has stalled.
+    pub(super) command: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +58,12 @@ pub(super) struct Backlog {
     /// The key that this work had reached.
     paged_key: Option<ObjectKey>,
     unmatched: Unmatched,
+    /// The commands that this replica has received while it served.
+    pub(super) commands: RecentCommands,
+    /// How many entries of a series with each fingerprint and key were merged after a pause, and matched no sample.
+    missed: BTreeMap<(u64, ObjectKey), usize>,
+    /// The fingerprint of the last change of each other key that was merged after a pause.
+    overtaken: BTreeMap<ObjectKey, u64>,
     /// Since when this replica has been serving. It orders the samples that arrive from then on.
     pub(super) serving_since: Option<Duration>,
     /// An upper bound on the number of fingerprints that the keys remember.
@@ -84,6 +95,8 @@ struct KeyState {
     superseded: VecDeque<u64>,
     /// The times of the last entries of a series that matched a sample. A repartition can copy an entry twice.
     matched: VecDeque<u64>,
+    /// The times and fingerprints of the entries of a series that wait for their samples, oldest first.
+    early_entries: VecDeque<(u64, u64)>,
     /// When these lists are forgotten.
     early_until: Duration,
     /// The last sample that was held although it equals an early change.
@@ -92,6 +105,8 @@ struct KeyState {
     is_last_early: bool,
     /// The commit time of the last change seen.
     changed: u64,
+    /// The fingerprints of the samples that `every` has skipped for the held one, up to [`MAX_THINNED`].
+    thinned: Vec<u64>,
     /// The end of the current `every` interval.
     quiet_until: Duration,
 }
@@ -133,6 +148,9 @@ impl KeyState {
     /// Appends a sample, in place of those that would be written after it or that `every` skips.
     fn hold(&mut self, samples: &mut Samples, mut due: Duration, sample: HeldSample) {
         let is_thinned = sample.every.is_some();
+        if self.held.is_empty() {
+            self.thinned.clear();
+        }
         let is_replaced = move |older: Duration| is_thinned || older > due;
         while let Some(&older) =
             self.held.back().filter(|older| samples.due(**older).is_some_and(is_replaced))
@@ -140,7 +158,8 @@ impl KeyState {
             // A key that is published faster than the backlog is written must not lose its place each time.
             due = due.min(samples.due(older).unwrap_or(due));
             self.held.pop_back();
-            samples.remove(older);
+            let skipped = samples.remove(older).filter(|_| is_thinned && self.thinned.len() < MAX_THINNED);
+            self.thinned.extend(skipped.map(|it| it.fingerprint));
         }
         self.held.push_back(samples.insert(due, sample));
         self.newest = samples.last;
@@ -151,6 +170,7 @@ impl KeyState {
             self.early.clear();
             self.superseded.clear();
             self.matched.clear();
+            self.early_entries.clear();
         }
     }
 
@@ -159,6 +179,7 @@ impl KeyState {
             || !self.early.is_empty()
             || !self.superseded.is_empty()
             || !self.matched.is_empty()
+            || !self.early_entries.is_empty()
             || self.quiet_until > now
             || self.newest > first_wildcard
     }
@@ -180,7 +201,10 @@ fn concerned<'a>(
 impl Backlog {
     /// Returns whether nothing is held or remembered.
     pub(super) fn is_idle(&self) -> bool {
-        self.keys.is_empty() && self.wildcards.is_empty()
+        self.keys.is_empty()
+            && self.wildcards.is_empty()
+            && self.missed.is_empty()
+            && self.overtaken.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -212,6 +236,9 @@ impl Backlog {
             if sample.every.is_some() && sample.value.is_some() { now.max(state.quiet_until) } else { now };
         state.newest = samples.last + 1;
         state.expire(now);
+        if self.serving_since.is_none() && state.take_early_entry(&sample) {
+            return;
+        }
         match state.early.iter().position(|early| *early == sample.fingerprint) {
             Some(at) => {
                 state.early.drain(..=at);
@@ -275,9 +302,13 @@ impl Backlog {
         self.take(places, now)
     }
 
-    /// Like [`Backlog::take_due`], for the keys whose newest sample should have been proposed before `cutoff`.
+    /// Like [`Backlog::take_due`], for the keys whose newest sample should have been proposed before `cutoff`. No sample
+    /// of a series replaces another, so each counts by itself.
     pub(super) fn take_overdue(&mut self, cutoff: Duration, now: Duration) -> Vec<Taken> {
-        let newest = |number| self.samples.get(*self.keys.get(&self.samples.get(number)?.key)?.held.back()?);
+        let newest = |number| match self.samples.get(number)? {
+            sample if sample.time.is_some() => Some(sample),
+            sample => self.samples.get(*self.keys.get(&sample.key)?.held.back()?),
+        };
         let due = self.samples.waiting.range(..=(cutoff, Number::MAX)).copied();
         let places = due
             .filter(|(_, number)| newest(*number).is_some_and(|sample| sample.due_by() <= cutoff))
@@ -295,13 +326,21 @@ impl Backlog {
             if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
                 state.quiet_until = now + every;
             }
-            let is_inherited = self.serving_since.is_none_or(|since| sample.arrival.uptime <= since);
+            let arrived = sample.arrival.uptime;
+            let is_inherited = self.serving_since.is_none_or(|since| arrived <= since);
             // A wildcard changes no key that has no value yet.
             let fingerprint = (!sample.is_expanded()).then_some(sample.fingerprint);
+            let is_unmatched = || self.unmatched.contains(&sample.key, fingerprint);
+            // The commands of the predecessor count as if they had come at its end.
+            let of_predecessor =
+                || self.serving_since.filter(|since| *since + HOLD >= arrived && is_unmatched());
+            let command = self.commands.last(&sample.key, arrived).or_else(of_predecessor);
             Some(Taken {
-                arrived: sample.arrival.uptime,
+                arrived,
+                command,
                 is_unordered: sample.is_unordered
-                    || (is_inherited && self.unmatched.contains(&sample.key, fingerprint)),
+                    || sample.sent.zip(command).is_some_and(|(sent, command)| sent <= command)
+                    || (is_inherited && is_unmatched()),
                 number,
                 step: sample.step(),
                 is_expanded: sample.is_expanded(),
@@ -402,7 +441,7 @@ impl Backlog {
         self.keys.retain(|_, state| {
             state.held.retain(|number| all.contains_key(number));
             state.expire(now);
-            self.early += state.early.len() + state.superseded.len();
+            self.early += state.early.len() + state.superseded.len() + state.early_entries.len();
             state.is_needed(now, first_wildcard)
         });
         before - self.len()

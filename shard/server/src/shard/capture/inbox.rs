@@ -18,6 +18,7 @@ use super::backlog::{Backlog, Number};
 use super::delete_marks::DeleteMarks;
 use super::deletes::{DeletedKeys, RecentDeletes};
 use super::earlier_names::Earlier;
+use super::overtaken;
 use super::probes::Probes;
 use super::publishers::{Published, Publishers};
 use super::sample::{Arrival, DropReason, HOLD, HeldSample, fingerprint, remaining};
@@ -26,6 +27,7 @@ use super::wildcard::Wildcard;
 use super::withdrawn::Withdrawn;
 use crate::cluster::capture::Capture;
 use crate::cluster::program::MARKED_LOCKS;
+use crate::liveness::Liveness;
 use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, Replay, Role, ShardState, ShardStatus};
 use crate::shard::budget::{Budget, Limits, Reservation};
@@ -90,6 +92,8 @@ pub(super) struct Received {
     began: Duration,
     /// Whether another replica has been seen serving.
     pub(super) has_followed: bool,
+    /// The values that were stored since the last sweep, while this replica did not serve.
+    pub(super) followed_puts: u64,
 }
 
 /// Receives the captured samples of one replica. It exists before the replica starts, so that no sample is
@@ -112,6 +116,7 @@ pub struct CaptureInbox {
     publishers: Mutex<Publishers>,
     budgets: Budgets,
     now: fn() -> Arrival,
+    liveness: Option<Arc<Liveness>>,
     received: Mutex<Received>,
     attached: RwLock<Option<Attached>>,
     is_capturing: AtomicBool,
@@ -120,7 +125,12 @@ pub struct CaptureInbox {
 }
 
 impl CaptureInbox {
-    pub(super) fn new(counts: CollectionCounts, budgets: Budgets, now: fn() -> Arrival) -> Arc<Self> {
+    pub(super) fn new(
+        counts: CollectionCounts,
+        budgets: Budgets,
+        now: fn() -> Arrival,
+        liveness: Option<Arc<Liveness>>,
+    ) -> Arc<Self> {
         Arc::new(CaptureInbox {
             collection: counts.collection.clone(),
             counts,
@@ -136,6 +146,7 @@ impl CaptureInbox {
             publishers: Mutex::default(),
             budgets,
             now,
+            liveness,
             received: Mutex::default(),
             attached: RwLock::default(),
             is_capturing: AtomicBool::new(false),
@@ -241,6 +252,18 @@ impl CaptureInbox {
         (received, Arrival { uptime, wall: wall.max(log_time) })
     }
 
+    /// See [`overtaken::sent`], for a sample that arrives now.
+    pub(super) fn sent(&self, timestamp: Option<u64>) -> Option<Duration> {
+        overtaken::sent(timestamp.map(|_| (self.now)())?, timestamp)
+    }
+
+    /// See [`Unordered::judge_suspects`].
+    pub(super) fn judge_suspects(&self, now: Duration) {
+        let liveness = self.liveness.as_ref().filter(|_| !planted(Bug::IgnoreStalls));
+        self.unordered
+            .judge_suspects(now, |it| liveness.is_some_and(|all| all.may_reorder(it.command, it.sample)));
+    }
+
     pub(super) fn note_delete(&self, names: &KeyExpr<'static>) {
         self.deletes.add(names.clone(), (self.now)());
     }
@@ -256,14 +279,16 @@ impl CaptureInbox {
     }
 
     pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, sample: Published) {
-        let Published { value, time, is_unordered, .. } = sample;
+        let Published { value, time, is_unordered, sent, .. } = sample;
         if capture.series.is_some() && value.is_none() {
             return;
         }
         let (role, bytes) = (self.role(), weight(value.as_ref()));
         let ([shared, spare, _], (mut received, arrival)) = (self.budgets(role), self.arrive());
-        let (mut sample, mut place) =
-            (HeldSample { is_unordered, ..HeldSample::new(capture, key.clone(), value, arrival) }, None);
+        let (mut sample, mut place) = (
+            HeldSample { is_unordered, sent, ..HeldSample::new(capture, key.clone(), value, arrival) },
+            None,
+        );
         if let Some(retention) = capture.series {
             let now = (self.now)().wall;
             // Samples that arrive within one tick of the clock need different names.
@@ -316,9 +341,10 @@ impl CaptureInbox {
         &self,
         capture: Arc<Capture>,
         keys: KeyExpr<'static>,
-        value: Option<Value>,
+        Published { value, time, .. }: Published,
         earlier: Option<Earlier>,
     ) {
+        let sent = self.sent(time);
         let (role, bytes, fingerprint) =
             (self.role(), weight(value.as_ref()) + keys.len(), fingerprint(value.as_ref()));
         let mut publishers = self.publishers();
@@ -333,6 +359,7 @@ impl CaptureInbox {
             value,
             fingerprint,
             arrival,
+            sent,
             until,
             after: None,
             _reservation,
@@ -354,10 +381,14 @@ impl CaptureInbox {
         }
     }
 
-    /// Has the held samples of a command's keys written at once. Returns `None` if there are none. The receiver fails
-    /// if the replica stops serving first.
+    /// Records a command, and has the held samples of its keys written at once. Returns `None` if there are none. The
+    /// receiver fails if the replica stops serving first.
     pub(in crate::shard) fn flush(&self, keys: Vec<ObjectKey>) -> Option<oneshot::Receiver<()>> {
+        let (is_series, now) = (self.is_series(), (self.now)().uptime);
         let mut received = self.lock();
+        if !is_series {
+            keys.iter().for_each(|key| received.backlog.commands.add(key, now));
+        }
         let last = received.backlog.last_number();
         if !received.backlog.delays(&keys, last) {
             return None;

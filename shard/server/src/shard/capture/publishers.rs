@@ -49,6 +49,8 @@ pub(super) struct Published {
     pub(super) time: Option<u64>,
     /// Whether a check could not tell if it was stored before.
     pub(super) is_unordered: bool,
+    /// The uptime at which it was [sent](super::overtaken::sent), if it is late. A recovered sample has none.
+    pub(super) sent: Option<Duration>,
 }
 
 impl Published {
@@ -63,6 +65,7 @@ impl Published {
             value: payload.map(|payload| Value { payload, encoding, attachment }),
             time: timestamp.map(|it| it.time),
             is_unordered: false,
+            sent: None,
         };
         (key, published)
     }

@@ -18,6 +18,7 @@ use super::unordered::UnorderedKeys;
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
+use crate::liveness::Liveness;
 use crate::replication::Role;
 use crate::runtime::{CoreRuntime, Runtime};
 use crate::shard::budget::Budget;
@@ -45,6 +46,7 @@ pub struct CaptureRouter {
     budgets: Budgets,
     counts: Arc<WriteCounts>,
     now: fn() -> Arrival,
+    liveness: Option<Arc<Liveness>>,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
     /// By key expression, and whether it is a series.
     subscriptions: Mutex<BTreeMap<(String, bool), Subscription>>,
@@ -84,9 +86,16 @@ impl CaptureRouter {
             budgets,
             counts: Arc::default(),
             now,
+            liveness: None,
             inboxes: Mutex::default(),
             subscriptions: Mutex::default(),
         }
+    }
+
+    /// Also reports the samples that may have waited in a stalled node. Call it before the first inbox is created.
+    #[must_use]
+    pub fn with_liveness(self, liveness: Arc<Liveness>) -> Self {
+        CaptureRouter { liveness: Some(liveness), ..self }
     }
 
     /// Returns the counts of stored and dropped samples.
@@ -126,7 +135,14 @@ impl CaptureRouter {
 
     /// Returns the inbox of a replica.
     pub fn inbox(&self, group: GroupId, collection: &CollectionName) -> Arc<CaptureInbox> {
-        let new = || CaptureInbox::new(self.counts.of(collection), self.budgets.clone(), self.now);
+        let new = || {
+            CaptureInbox::new(
+                self.counts.of(collection),
+                self.budgets.clone(),
+                self.now,
+                self.liveness.clone(),
+            )
+        };
         self.inboxes.lock().unpoisoned().entry(group).or_insert_with(new).clone()
     }
 
@@ -242,7 +258,7 @@ impl Route {
                     inbox.note_delete(&name);
                 }
                 for earlier in [None].into_iter().chain(earlier.into_iter().flatten().map(Some)) {
-                    inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.value.clone(), earlier);
+                    inbox.offer_wildcard(self.capture.clone(), name.clone(), sample.clone(), earlier);
                 }
             };
             let layouts = self.layouts.values().filter(|_| self.capture.series.is_none());

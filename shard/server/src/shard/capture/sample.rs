@@ -23,6 +23,8 @@ pub(super) const HOLD: Duration = Duration::from_secs(30);
 /// How long a divergent replica holds its samples once it accepts writes again after a pause. It reconnects meanwhile,
 /// and merges what the others have written.
 pub(super) const RESUMING: Duration = Duration::from_secs(2);
+/// How far the times at which two replicas receive a sample are expected to differ.
+pub(super) const CLOCK_SKEW: Duration = Duration::from_secs(1);
 
 /// Maximum number of changes that are searched for those of a key.
 pub(super) const SEARCHED_CHANGES: usize = 1 << 16;
@@ -46,6 +48,8 @@ pub(super) struct HeldSample {
     /// The time that names the entry of a series. It is not part of `key`, because replicas may disagree on it.
     pub(super) time: Option<u64>,
     pub(super) arrival: Arrival,
+    /// The uptime at which it was [sent](super::overtaken::sent), if it is late.
+    pub(super) sent: Option<Duration>,
     pub(super) fingerprint: u64,
     /// Why the value is missing from a put. It is held only to withdraw the older value.
     pub(super) dropped: Option<DropReason>,
@@ -65,6 +69,7 @@ impl HeldSample {
             every: capture.every,
             time: None,
             arrival,
+            sent: None,
             fingerprint,
             dropped: None,
             is_unordered: false,

@@ -21,7 +21,7 @@ use super::earlier::unserved;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, RESUMING, last_changes};
-use super::unordered::{differs, guesses};
+use super::unordered::{Doubt, differs, doubts};
 use crate::cluster::capture::Capture;
 use crate::replication::{MaintainedBy, Role, ShardStatus};
 use crate::runtime::Runtime;
@@ -70,6 +70,8 @@ pub(in crate::shard) async fn run<R: Runtime>(
         limits: handler.limits.clone(),
         formats,
     }));
+    let skipping = inbox.clone();
+    handler.state.report_skipped(Arc::new(move |key, value, time| skipping.offer_skipped(key, value, time)));
     let mut captures = inbox.captures.subscribe();
     let has_captures = async move { captures.wait_for(|captures| !captures.is_empty()).await.is_ok() };
     if stop.run_until_cancelled(has_captures).await == Some(true) {
@@ -87,6 +89,7 @@ pub(in crate::shard) async fn run<R: Runtime>(
             last_stored: None,
             last_served: None,
             leader: None,
+            predecessor: None,
             reelected: None,
         };
         join(Box::pin(task.run()), recovery).await;
@@ -107,11 +110,13 @@ struct CaptureTask<R: Runtime> {
     reads: FuturesUnordered<R::JoinHandle<()>>,
     /// When a round last made progress.
     last_stored: Option<Duration>,
-    /// When this replica last stopped serving.
+    /// When this replica last stopped serving, or the [predecessor](Self::predecessor) that it stands in for.
     last_served: Option<Duration>,
     /// The last node that was seen serving, and its term.
     leader: Option<(NodeId, u64)>,
-    /// When that node was seen to have succeeded itself, as after a restart in which it missed samples.
+    /// The node that served before, and when it stopped, for as long as it can cover for its successor.
+    predecessor: Option<(NodeId, Duration)>,
+    /// When the leader was seen to have succeeded itself, as after a restart in which it missed samples.
     reelected: Option<Duration>,
 }
 
@@ -122,18 +127,20 @@ impl<R: Runtime> CaptureTask<R> {
         let mut limits = self.handler.limits.clone();
         while !self.stop.is_cancelled() {
             // Read before the inbox, which then has all changes that preceded this role.
-            let (replica_role, mode) = (status.borrow_and_update().role, limits.borrow().mode);
+            let ShardStatus { role: replica_role, serving, term, .. } = *status.borrow_and_update();
+            let mode = limits.borrow().mode;
             let role = writing_role(replica_role, mode);
             self.inbox.lock().has_followed |= replica_role == Role::Following;
             let is_serving = role == Role::Serving;
             self.declare(captures.borrow_and_update().clone());
             let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
-            self.note_leader(now);
+            self.note_leader(serving, term, now);
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
             if is_sweep {
                 next_sweep = now + SWEEP_INTERVAL;
                 self.sweep(role, mode, now);
+                self.inbox.judge_suspects(now);
             }
             match (std::mem::replace(&mut was_serving, is_serving), is_serving) {
                 (false, true) => self.confirm_stored().await,
@@ -143,10 +150,13 @@ impl<R: Runtime> CaptureTask<R> {
                 }
                 _ => {}
             }
+            let is_unjudged = self.handler.state.has_unjudged_pause(now);
             let is_resuming = self.handler.state.is_stale(now.saturating_sub(RESUMING));
             if is_resuming {
                 // Its own clients could reach no other replica.
                 self.last_served = Some(now);
+            } else if !is_unjudged {
+                self.inbox.release_stale(self.handler.state.as_ref(), now);
             }
             let samples = match role {
                 _ if is_resuming => Vec::new(),
@@ -166,7 +176,8 @@ impl<R: Runtime> CaptureTask<R> {
                 let Received { backlog, gets, .. } = &*self.inbox.lock();
                 (backlog.next_due().filter(|_| is_serving), backlog.is_idle() && gets.is_empty())
             };
-            let wake = due.into_iter().chain((!is_idle).then_some(next_sweep)).min();
+            let sweeps = !is_idle || self.inbox.unordered.has_suspects();
+            let wake = due.into_iter().chain(sweeps.then_some(next_sweep)).min();
             let work = async {
                 if !is_prompt {
                     R::sleep(PAUSE).await;
@@ -178,9 +189,9 @@ impl<R: Runtime> CaptureTask<R> {
                     None => filled.await,
                 }
             };
-            // The role of a replica changes far less often than its status.
+            // These change far less often than the rest of the status.
             let changed = async {
-                if status.wait_for(|status| status.role != replica_role).await.is_err() {
+                if status.wait_for(|it| (it.role, it.serving) != (replica_role, serving)).await.is_err() {
                     std::future::pending::<()>().await;
                 }
             };
@@ -195,6 +206,7 @@ impl<R: Runtime> CaptureTask<R> {
         self.declare(Vec::new());
         let gets = std::mem::take(&mut self.inbox.lock().gets);
         self.refuse(gets.into_iter().map(|(_, get)| get).collect());
+        self.inbox.release_stale(self.handler.state.as_ref(), R::uptime());
         let deadline = R::uptime() + LAST_OUTCOMES;
         while self.inbox.role() == Role::Serving && R::uptime() < deadline {
             let samples = self.take_due(Duration::MAX).await;
@@ -277,12 +289,18 @@ impl<R: Runtime> CaptureTask<R> {
         self.last_stored = Some(R::uptime());
     }
 
-    fn note_leader(&mut self, now: Duration) {
-        let ShardStatus { serving, term, .. } = *self.handler.status.borrow();
-        if let Some(node) = serving
-            && self.leader.replace((node, term)).is_some_and(|before| before.0 == node && before.1 < term)
-        {
-            self.reelected = Some(now);
+    fn note_leader(&mut self, serving: Option<NodeId>, term: u64, now: Duration) {
+        let state = &self.handler.state;
+        self.predecessor.take_if(|(_, since)| now >= *since + HOLD);
+        // The samples that the predecessor had yet to store would be lost with it.
+        if let Some((_, since)) = self.predecessor.take_if(|(node, _)| !state.can_write_alone(*node)) {
+            self.last_served = self.last_served.max(Some(since));
+        }
+        let Some(node) = serving else { return };
+        match self.leader.replace((node, term)) {
+            Some((before, earlier)) if before == node && earlier < term => self.reelected = Some(now),
+            Some((before, _)) if before != node => self.predecessor = Some((before, now)),
+            _ => {}
         }
     }
 
@@ -297,13 +315,21 @@ impl<R: Runtime> CaptureTask<R> {
             }
             _ => HOLD,
         };
+        let followed_puts = std::mem::take(&mut self.inbox.lock().followed_puts);
+        if self.covers_for_successor(now) {
+            self.handler.spend_write_rate(followed_puts);
+        }
         let marks_samples = self.inbox.marks_samples();
+        let is_divergent = self.handler.state.capabilities().maintained_by == MaintainedBy::EachReplica;
         let backlog = &mut self.inbox.lock().backlog;
-        if hold == FOLLOWER_HOLD && marks_samples {
+        if hold == FOLLOWER_HOLD && (marks_samples || is_divergent) {
             backlog.drop_doubted(now);
-            if self.reelected.is_some_and(|at| now < at + hold + 2 * SWEEP_INTERVAL) {
-                DropReason::Unavailable.count(&self.inbox.counts, backlog.expired_puts(now, hold));
-            }
+        }
+        if hold == FOLLOWER_HOLD
+            && marks_samples
+            && self.reelected.is_some_and(|at| now < at + hold + 2 * SWEEP_INTERVAL)
+        {
+            DropReason::Unavailable.count(&self.inbox.counts, backlog.expired_puts(now, hold));
         }
         let expired = backlog.sweep(now, hold);
         if role != Role::Following {
@@ -331,10 +357,9 @@ impl<R: Runtime> CaptureTask<R> {
 
     /// Whether to write the samples that the serving replica does not confirm. A divergent replica stops
     /// serving as soon as a preferred node appears, which is before that node receives samples. It can still
-    /// write, but must not double a write rate quota, except to complete a sample with wildcards.
+    /// write, within the rate that its successor leaves.
     fn covers_for_successor(&self, now: Duration) -> bool {
-        let has_just_served = self.last_served.is_some_and(|served| now < served + HOLD)
-            && self.handler.limits.borrow().quota.writes_per_second.is_none();
+        let has_just_served = self.last_served.is_some_and(|served| now < served + HOLD);
         self.handler.state.capabilities().maintained_by == MaintainedBy::EachReplica
             && (has_just_served || self.inbox.lock().backlog.has_begun_wildcard())
     }
@@ -378,16 +403,18 @@ impl<R: Runtime> CaptureTask<R> {
     }
 
     /// Returns the samples that decide the values of their keys, although they may precede the stored ones.
-    async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey)> {
+    async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey, Doubt)> {
         let state = self.handler.state.clone();
-        let mut guesses = guesses(samples, |it| it.is_unordered || state.is_stale(it.arrived));
-        if guesses.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
+        let mut doubts = doubts(samples, |it| it.is_unordered || state.is_stale(it.arrived));
+        if doubts.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
             return Vec::new();
         }
+        let inbox = self.inbox.clone();
         R::blocking(move || {
             let view = state.view();
-            guesses.retain(|(_, sample)| differs(&view, sample));
-            guesses.into_iter().map(|(number, sample)| (number, sample.key().clone())).collect()
+            // The repetition of a guess is no better than the guess.
+            doubts.retain(|(_, sample, _)| inbox.unordered.contains(sample.key()) || differs(&view, sample));
+            doubts.into_iter().map(|(number, sample, doubt)| (number, sample.key().clone(), doubt)).collect()
         })
         .await
     }
@@ -401,17 +428,14 @@ impl<R: Runtime> CaptureTask<R> {
         let unordered = self.unordered(&samples).await;
         let mut written =
             self.handler.write_captured(samples, self.inbox.marks_samples(), self.give_up()).await;
-        // Without disk space, a follower skips the values of the serving replica, so it cannot tell what that has missed.
-        if self.inbox.role() == Role::Following {
-            let skipped = written.rejected.extract_if(.., |(_, reason)| *reason == DropReason::DiskFull);
-            written.settled.extend(skipped.map(|(number, _)| number));
-        }
         if !written.rejected.is_empty() {
             self.handler.withdraw_outdated(&self.inbox, &mut written, self.give_up()).await;
         }
         written.settled.sort_unstable();
-        for (_, key) in unordered.into_iter().filter(|(it, _)| written.settled.binary_search(it).is_ok()) {
-            self.inbox.unordered.insert(key, R::uptime());
+        for (_, key, doubt) in
+            unordered.into_iter().filter(|(it, ..)| written.settled.binary_search(it).is_ok())
+        {
+            self.inbox.unordered.insert(key, doubt, R::uptime());
         }
         self.stored.increment(written.stored as u64);
         self.inbox.counts.add(WriteResult::Captured, written.stored);

@@ -1,6 +1,7 @@
 //! A put or delete on a key with wildcards. It applies to the matching keys that have a value, page by page.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_transport::{KeyExpr, intersects};
@@ -26,6 +27,8 @@ pub(super) struct Wildcard {
     pub(super) value: Option<Value>,
     pub(super) fingerprint: u64,
     pub(super) arrival: Arrival,
+    /// See [`HeldSample::sent`].
+    pub(super) sent: Option<Duration>,
     /// Values with a later commit time may be newer than this sample. `None` while only this replica has written.
     pub(super) until: Option<u64>,
     /// The last key of the previous page.
@@ -66,7 +69,7 @@ impl Wildcard {
     }
 
     pub(super) fn sample(&self, key: ObjectKey) -> HeldSample {
-        let Wildcard { fingerprint, arrival, .. } = *self;
+        let Wildcard { fingerprint, arrival, sent, .. } = *self;
         HeldSample {
             time: None,
             dropped: None,
@@ -76,6 +79,7 @@ impl Wildcard {
             ttl: self.capture.ttl,
             every: None,
             arrival,
+            sent,
             fingerprint,
             reservation: None,
         }

@@ -8,13 +8,15 @@
 //! disagree on the keys that a wildcard changes. Where the origin of a change is known, the two kinds are therefore
 //! never matched with each other.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
-use super::{Backlog, KeyState, Number, Samples};
+use super::{Backlog, KeyState, MAX_THINNED, Number, Samples, concerned};
 use crate::ntp::ntp64_ms;
-use crate::shard::capture::sample::{AppliedChange, HeldSample};
+use crate::runtime::ntp64;
+use crate::shard::capture::sample::{AppliedChange, CLOCK_SKEW, HeldSample, fingerprint};
 use crate::shard::capture::wildcard::Wildcard;
 use crate::state::Origin;
 
@@ -22,7 +24,7 @@ use crate::state::Origin;
 const EARLY: Duration = Duration::from_secs(5);
 /// Maximum number of fingerprints that the keys remember.
 const MAX_EARLY: usize = 1 << 16;
-/// Number of the oldest samples of a key among which that of an entry is searched.
+/// The sample of an entry is searched among this many of the oldest of its key, and as many on each side of its time.
 const SEARCHED_SAMPLES: usize = 256;
 /// With `every`, only the newest sample is held, so a change that commits this soon after its arrival may be
 /// that of an older sample.
@@ -36,6 +38,15 @@ impl KeyState {
                 && samples.get(*next).is_some_and(|it| it.is_expanded() && is_done(it))
         });
         released.and_then(|next| samples.remove(next)).and_then(|_| self.held.pop_front()).is_some()
+    }
+
+    /// Returns whether the entry of this sample has preceded it.
+    pub(super) fn take_early_entry(&mut self, sample: &HeldSample) -> bool {
+        let is_own = |(time, fingerprint): &(u64, u64)| {
+            *fingerprint == sample.fingerprint
+                && sample.time.is_some_and(|own| own.abs_diff(*time) <= ntp64(CLOCK_SKEW))
+        };
+        self.early_entries.iter().position(is_own).and_then(|at| self.early_entries.remove(at)).is_some()
     }
 }
 
@@ -67,7 +78,13 @@ impl Backlog {
         let own = held.clone().position(is_own).filter(|_| !is_superseded);
         // A sample in doubt may belong to an earlier change, and then the sample of this one is still on its way.
         let is_received = is_superseded || own.is_some_and(|at| state.held[at] != state.doubted);
-        let may_be_delayed = change.fingerprint.is_some() && !change.is_delete;
+        // Where commands are not marked, only its value tells one from a skipped sample.
+        let may_be_skipped = |fingerprint| {
+            change.origin == Origin::Sample
+                || state.thinned.len() == MAX_THINNED
+                || state.thinned.contains(&fingerprint)
+        };
+        let may_be_delayed = change.fingerprint.is_some_and(may_be_skipped) && !change.is_delete;
         let is_newer = |sample: &HeldSample| {
             let delay = sample.every.filter(|_| may_be_delayed).map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
             match change.committed_by {
@@ -125,7 +142,12 @@ impl Backlog {
             return true;
         }
         let mut nearest = None;
-        for &number in state.held.iter().take(SEARCHED_SAMPLES) {
+        // Samples that were never confirmed must not hide the later ones, which would then hide theirs.
+        let is_before = |number: &Number| self.samples.get(*number).is_some_and(|it| it.time < Some(time));
+        let place = if tolerance == 0 { 0 } else { state.held.partition_point(is_before) };
+        let around = state.held.iter().take(place + SEARCHED_SAMPLES);
+        let around = around.skip(place.saturating_sub(SEARCHED_SAMPLES).max(SEARCHED_SAMPLES));
+        for &number in state.held.iter().take(SEARCHED_SAMPLES).chain(around) {
             let Some(sample) = self.samples.get(number) else { continue };
             let distance = sample.time.map_or(u64::MAX, |own| own.abs_diff(time));
             if distance == 0 || (distance <= tolerance && Some(sample.fingerprint) == change.fingerprint) {
@@ -145,22 +167,103 @@ impl Backlog {
         true
     }
 
-    /// Releases the samples of a key that `is_stale` accepts by their arrival, because they may have waited since before
-    /// a change. Returns the fingerprint of the last one.
-    pub(in crate::shard::capture) fn release_stale(
-        &mut self,
-        key: &ObjectKey,
-        is_stale: impl Fn(Duration) -> bool,
-    ) -> Option<u64> {
-        let (held, mut last) = (&mut self.keys.get_mut(key)?.held, None);
-        while let Some(&oldest) = held.front()
-            && self.samples.due(oldest).is_some()
-            && self.samples.get(oldest).is_some_and(|sample| is_stale(sample.arrival.uptime))
-        {
-            held.pop_front();
-            last = self.samples.remove(oldest).map(|sample| sample.fingerprint);
+    /// Releases the puts that a delete with this time covers, which makes no change if they were never stored here. If the
+    /// delete may be a held sample, later puts may have arrived before its time too, so all are left to [`Backlog::confirm`].
+    pub(in crate::shard::capture) fn release_deleted(&mut self, key: &ObjectKey, time: u64, now: Duration) {
+        let held = |state: &KeyState| {
+            Vec::from_iter(state.held.iter().filter_map(|it| Some((*it, self.samples.get(*it)?))))
+        };
+        if self.keys.get(key).is_some_and(|state| held(state).iter().any(|(_, it)| it.value.is_none())) {
+            return;
         }
-        last
+        let covered = concerned(&self.keys, std::slice::from_ref(key)).flat_map(held);
+        let covered =
+            covered.filter(|(number, it)| it.arrival.wall < time && self.samples.due(*number).is_some());
+        for number in Vec::from_iter(covered.map(|(number, _)| number)) {
+            self.settle(number, now);
+        }
+    }
+
+    /// Remembers an entry of another replica that matched no sample, because its sample may follow.
+    pub(in crate::shard::capture) fn expect_sample(
+        &mut self,
+        change: AppliedChange,
+        time: u64,
+        now: Duration,
+    ) {
+        let Some(fingerprint) = change.fingerprint.filter(|_| self.early < MAX_EARLY) else { return };
+        self.skip_pause(now);
+        let state = self.keys.entry(change.key).or_default();
+        if state.early_entries.len() == SEARCHED_SAMPLES {
+            state.early_entries.pop_front();
+        } else {
+            self.early += 1;
+        }
+        state.early_entries.push_back((time, fingerprint));
+        state.early_until = now + EARLY;
+    }
+
+    /// Remembers an entry that was stored during a pause. Its sample may have waited, and so have a much later time.
+    pub(in crate::shard::capture) fn note_missed(&mut self, change: AppliedChange) {
+        if let Some(fingerprint) = change.fingerprint.filter(|_| self.missed.len() < MAX_EARLY) {
+            *self.missed.entry((fingerprint, change.key)).or_default() += 1;
+        }
+    }
+
+    /// Releases one equal sample for each missed entry, of those that `is_stale` accepts by their arrival.
+    pub(in crate::shard::capture) fn release_missed(
+        &mut self,
+        is_stale: impl Fn(Duration) -> bool,
+        now: Duration,
+    ) {
+        let mut missed = std::mem::take(&mut self.missed);
+        if missed.is_empty() {
+            return;
+        }
+        let mut is_stored = |sample: &HeldSample| {
+            let entries = missed.get_mut(&(sample.fingerprint, sample.key.clone()));
+            entries.filter(|entries| **entries > 0).map(|entries| *entries -= 1).is_some()
+        };
+        let stale = self.samples.all.iter().take_while(|(_, (_, sample))| is_stale(sample.arrival.uptime));
+        let stored =
+            Vec::from_iter(stale.filter(|(_, (_, sample))| is_stored(sample)).map(|(number, _)| *number));
+        stored.into_iter().for_each(|number| self.settle(number, now));
+    }
+
+    /// Remembers that another replica has changed a key during a pause. Its samples may still be in the sockets.
+    pub(in crate::shard::capture) fn note_overtaken(&mut self, key: &ObjectKey, fingerprint: u64) {
+        let is_known =
+            || self.overtaken.contains_key(key) || self.keys.get(key).is_some_and(|it| !it.held.is_empty());
+        if self.overtaken.len() < MAX_EARLY || is_known() {
+            self.overtaken.insert(key.clone(), fingerprint);
+        }
+    }
+
+    /// Releases the samples of the overtaken keys that `is_stale` accepts by their arrival. Returns the keys for which the
+    /// last of these differs from the last change.
+    pub(in crate::shard::capture) fn release_overtaken(
+        &mut self,
+        is_stale: impl Fn(Duration) -> bool,
+        now: Duration,
+    ) -> Vec<ObjectKey> {
+        let overtaken = std::mem::take(&mut self.overtaken);
+        if overtaken.is_empty() {
+            return Vec::new();
+        }
+        let (mut released, mut differs) = (Vec::new(), BTreeMap::new());
+        for (number, (_, sample)) in
+            self.samples.all.iter().take_while(|(_, (_, it))| is_stale(it.arrival.uptime))
+        {
+            // The deletion of an object covers its entries.
+            let own = ObjectKey { object: sample.key.object.clone(), entry: None };
+            let deletion = overtaken.get(&own).filter(|change| **change == fingerprint(None));
+            if let Some(change) = overtaken.get(&sample.key).or(deletion) {
+                released.push(*number);
+                differs.insert(sample.key.clone(), *change != sample.fingerprint);
+            }
+        }
+        released.into_iter().for_each(|number| self.settle(number, now));
+        differs.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
     }
 
     /// Like [`Backlog::confirm`], for a stored value, whose change may have been seen already.

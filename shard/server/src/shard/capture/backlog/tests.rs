@@ -30,6 +30,7 @@ fn held_after(wildcard: Option<Value>, samples: &[&'static str], is_captured: bo
         value: wildcard,
         fingerprint,
         arrival: ARRIVAL,
+        sent: None,
         until: None,
         after: None,
         _reservation: Arc::new(budget.reserve(1).unwrap()),
@@ -100,6 +101,135 @@ fn an_entry_that_is_copied_twice_releases_only_its_own_sample() {
     assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, sample)| sample.time)), [10, 30]);
 }
 
+#[test]
+fn an_entry_releases_its_sample_behind_many_that_were_never_confirmed() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let (key, mut backlog) = (capture.stored_key("fleet/door").unwrap(), Backlog::default());
+    for time in (0..2_000).map(|number| 10 * number) {
+        let sample = HeldSample::new(&capture, key.clone(), Some(value("shut")), ARRIVAL);
+        backlog.add(HeldSample { time: Some(time), ..sample });
+    }
+    let change = AppliedChange {
+        key,
+        fingerprint: Some(fingerprint(Some(&value("shut")))),
+        origin: Origin::Command,
+        is_delete: false,
+        time: 2,
+        committed_by: None,
+        may_follow_sample: true,
+    };
+    for number in 1_000..2_000 {
+        assert!(backlog.confirm_entry(&change, 10 * number + 1, 100, ARRIVAL.uptime), "{number}");
+    }
+    let held = backlog.samples.all.values().flat_map(|(_, sample)| sample.time);
+    assert!(held.eq((0..1_000).map(|number| 10 * number)));
+}
+
+#[test]
+fn each_entry_from_a_pause_releases_one_equal_sample_that_has_waited() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let (key, mut backlog) = (capture.stored_key("fleet/door").unwrap(), Backlog::default());
+    let entry = |text| AppliedChange {
+        key: key.clone(),
+        fingerprint: Some(fingerprint(Some(&value(text)))),
+        origin: Origin::Command,
+        is_delete: false,
+        time: 2,
+        committed_by: None,
+        may_follow_sample: false,
+    };
+    backlog.note_missed(entry("shut"));
+    for (time, text) in (1..).zip(["shut", "open", "shut", "ajar", "shut", "open"]) {
+        let arrival = Arrival { uptime: Duration::from_millis(time), ..ARRIVAL };
+        let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), arrival);
+        backlog.add(HeldSample { time: Some(time), ..sample });
+    }
+    ["open", "shut", "open"].into_iter().for_each(|text| backlog.note_missed(entry(text)));
+    backlog.release_missed(|arrived| arrived.as_millis() <= 5, Duration::from_secs(3));
+    assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, sample)| sample.time)), [4, 5, 6]);
+    assert!(backlog.missed.is_empty());
+}
+
+#[test]
+fn a_delete_releases_the_earlier_puts_of_its_key_unless_it_may_be_a_sample() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let key = capture.stored_key("fleet/door").unwrap();
+    let left = |samples: &[Option<&'static str>]| {
+        let mut backlog = Backlog::default();
+        for (wall, text) in (1..).zip(samples) {
+            backlog.add(HeldSample::new(&capture, key.clone(), text.map(value), Arrival { wall, ..ARRIVAL }));
+        }
+        backlog.release_deleted(&key, 3, ARRIVAL.uptime);
+        Vec::from_iter(backlog.samples.all.into_keys())
+    };
+    assert_eq!(left(&[Some("open"), Some("shut"), Some("ajar")]), [3]);
+    assert_eq!(left(&[None, Some("shut")]), [1, 2]);
+}
+
+#[test]
+fn an_unmarked_change_replaces_a_delayed_sample_unless_it_equals_a_skipped_one() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let key = capture.stored_key("fleet/door").unwrap();
+    let left_after = |stored| {
+        let mut backlog = Backlog::default();
+        for text in ["open", "shut"] {
+            let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), ARRIVAL);
+            backlog.add(HeldSample { every: Some(Duration::from_secs(1)), ..sample });
+        }
+        let change = AppliedChange {
+            key: key.clone(),
+            fingerprint: Some(fingerprint(Some(&value(stored)))),
+            origin: Origin::Command,
+            is_delete: false,
+            time: ARRIVAL.wall + 1,
+            committed_by: None,
+            may_follow_sample: true,
+        };
+        backlog.confirm(change, ARRIVAL.uptime);
+        backlog.len()
+    };
+    assert_eq!(["open", "shut", "locked"].map(left_after), [1, 0, 0]);
+}
+
+#[test]
+fn an_entry_releases_one_equal_sample_that_follows_it_soon() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let (key, mut backlog) = (capture.stored_key("fleet/door").unwrap(), Backlog::default());
+    let entry = AppliedChange {
+        key: key.clone(),
+        fingerprint: Some(fingerprint(Some(&value("shut")))),
+        origin: Origin::Command,
+        is_delete: false,
+        time: 2,
+        committed_by: None,
+        may_follow_sample: false,
+    };
+    backlog.expect_sample(entry, 1, ARRIVAL.uptime);
+    let late = crate::runtime::ntp64(Duration::from_secs(2));
+    for (time, text) in [(2, "open"), (late, "shut"), (3, "shut"), (4, "shut")] {
+        let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), ARRIVAL);
+        backlog.add(HeldSample { time: Some(time), ..sample });
+    }
+    assert_eq!(Vec::from_iter(backlog.samples.all.values().flat_map(|(_, it)| it.time)), [2, late, 4]);
+}
+
+#[test]
+fn a_change_from_a_pause_releases_the_samples_that_have_waited_even_if_it_precedes_them() {
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let key = |name: &str| capture.stored_key(&format!("fleet/{name}")).unwrap();
+    let mut backlog = Backlog::default();
+    backlog.note_overtaken(&key("door"), fingerprint(Some(&value("shut"))));
+    let samples = [("door", "open"), ("door", "shut"), ("lamp", "on"), ("fan", "on"), ("door", "ajar")];
+    for (time, (name, text)) in (1..).zip(samples) {
+        let arrival = Arrival { uptime: Duration::from_millis(time), ..ARRIVAL };
+        backlog.add(HeldSample::new(&capture, key(name), Some(value(text)), arrival));
+    }
+    backlog.note_overtaken(&key("lamp"), fingerprint(None));
+    let differing = backlog.release_overtaken(|arrived| arrived.as_millis() <= 4, Duration::from_secs(3));
+    assert_eq!(differing, [key("lamp")]);
+    assert_eq!(Vec::from_iter(backlog.samples.all.into_keys()), [4, 5]);
+}
+
 /// Returns a backlog with deletes of these patterns, and the change of a key below `fleet/running/`.
 fn deleting(patterns: &[&'static str], origin: Origin) -> (Backlog, impl Fn(&str) -> AppliedChange) {
     let capture = Arc::new(Capture::new(&CaptureSpec::new("fleet/**")).unwrap());
@@ -112,6 +242,7 @@ fn deleting(patterns: &[&'static str], origin: Origin) -> (Backlog, impl Fn(&str
             value: None,
             fingerprint: fingerprint(None),
             arrival: ARRIVAL,
+            sent: None,
             until: None,
             after: None,
             _reservation: Arc::new(budget.reserve(1).unwrap()),

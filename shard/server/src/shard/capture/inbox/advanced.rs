@@ -39,6 +39,7 @@ impl CaptureInbox {
     }
 
     pub(in crate::shard::capture) fn offer_published(&self, key: Subject<'_>, sample: Published) {
+        let sample = Published { sent: self.sent(sample.time), ..sample };
         let mut publishers = self.publishers();
         let was_empty = publishers.is_empty();
         let has_number = sample.number.is_some();

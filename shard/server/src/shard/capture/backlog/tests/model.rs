@@ -63,6 +63,7 @@ impl Model {
             fingerprint: fingerprint(value.as_ref()),
             value,
             arrival,
+            sent: None,
             until: (replica == SUCCESSOR).then_some(arrival.wall),
             after: None,
             _reservation: Arc::new(reservation.unwrap()),
