@@ -17,7 +17,7 @@ mod spool;
 mod write;
 
 pub(crate) use self::catalog::Catalog;
-pub(crate) use self::contents::{Header, Section, Settings, Source, Tally, now_unix_ms};
+pub(crate) use self::contents::{Header, Memory, Section, Settings, Source, Tally, now_unix_ms};
 pub(crate) use self::destination::Destination;
 pub(crate) use self::encryption::{Identities, Recipient};
 pub(crate) use self::location::Location;

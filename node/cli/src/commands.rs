@@ -82,11 +82,8 @@ fn run(cli: Cli) -> u8 {
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
-    match cli.command {
-        Command::Start(_) => start::prepare_allocator(),
-        // Each thread that touches a chunk would take huge pages, which more than doubles the memory of a transfer.
-        Command::File(_) => start::configure_allocator("MIMALLOC_ALLOW_THP", "0"),
-        _ => {}
+    if program == Program::Node {
+        start::prepare_allocator();
     }
     // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
     // variable at startup, so the program re-executes itself.

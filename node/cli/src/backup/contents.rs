@@ -36,6 +36,9 @@ pub(crate) struct Header {
     /// The ranges of keys that were unreadable in the data directory of a stopped node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<String>,
+    /// The partitions that were read from a replica that may have lacked objects, by the name of their collection.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) refilling: BTreeMap<String, Vec<u32>>,
     /// The robots of the collections that have any, by the name of the collection.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) robots: BTreeMap<String, Roster>,
@@ -89,6 +92,17 @@ pub(crate) struct Source {
     /// 0 for the other kinds, whose revisions belong to a replica.
     pub(crate) revisions: u64,
     pub(crate) has_objects: bool,
+    /// Set for a collection that is only in memory. It keeps its origin when a restart loses its objects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) memory: Option<Memory>,
+}
+
+/// The state of a collection that is only in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Memory {
+    /// A hash of its `memory_id`, which changes when a partition loses its objects.
+    pub(crate) id: u64,
+    pub(crate) keys: u64,
 }
 
 impl Header {
@@ -104,6 +118,7 @@ impl Header {
             lineage: None,
             left_out: Vec::new(),
             lost: Vec::new(),
+            refilling: BTreeMap::new(),
             robots: BTreeMap::new(),
             topics: BTreeMap::new(),
         }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::contents::Header;
+use super::contents::{Header, Memory};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
@@ -25,6 +25,34 @@ pub(super) struct Held {
     pub(super) incarnation: u64,
     pub(super) revisions: u64,
     pub(super) has_objects: bool,
+    /// See [`Header::refilling`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) refilling: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) memory: Option<Memory>,
+}
+
+impl Held {
+    /// Returns whether this [later state](Label::successor_of) may lack objects of `earlier` that no client deleted.
+    pub(super) fn may_have_lost(&self, earlier: &Held) -> bool {
+        // The id also changes when a refill ends.
+        let is_emptied = self.memory_id() != earlier.memory_id()
+            && (!earlier.refilling || self.keys_in_memory() < earlier.keys_in_memory());
+        earlier.has_objects && (is_emptied || self.began_refill(earlier))
+    }
+
+    pub(super) fn began_refill(&self, earlier: &Held) -> bool {
+        self.refilling && !earlier.refilling
+    }
+
+    /// Earlier versions recorded none, so they count as a state of their own.
+    pub(super) fn memory_id(&self) -> Option<u64> {
+        self.memory.map(|memory| memory.id)
+    }
+
+    pub(super) fn keys_in_memory(&self) -> u64 {
+        self.memory.map_or(0, |memory| memory.keys)
+    }
 }
 
 impl Label {
@@ -37,6 +65,8 @@ impl Label {
                 incarnation: source.map_or(0, |source| hash(&source.incarnation)),
                 revisions: source.map_or(0, |source| source.revisions),
                 has_objects: source.is_none_or(|source| source.has_objects),
+                refilling: header.refilling.contains_key(&collection.name),
+                memory: source.and_then(|source| source.memory),
             }
         });
         Label {

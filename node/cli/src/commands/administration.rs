@@ -268,14 +268,26 @@ async fn wait_until_moved(client: &GridClient, name: &str) {
     }
 }
 
-/// Names the collections that have a partition with its only replica on a node.
+/// Names the collections that have a partition with its only replica on a node, and those whose last writes only an
+/// absent node may have.
 async fn warn_of_only_copies(client: &GridClient, node: &str) {
     let Ok(listed) = client.admin("collections", None, &[], None).await else { return };
-    let mut collections: Vec<CollectionMeta> = serde_json::from_value(listed).unwrap_or_default();
-    collections.retain(|meta| meta.shards.iter().any(|shard| shard.replicas == [node]));
-    if !collections.is_empty() {
-        let names = Vec::from_iter(collections.iter().map(|meta| meta.collection.as_str())).join(", ");
+    let collections: Vec<CollectionMeta> = serde_json::from_value(listed).unwrap_or_default();
+    let names = |is_named: &dyn Fn(&CollectionMeta) -> bool| {
+        let named = collections.iter().filter(|meta| is_named(meta)).map(|meta| meta.collection.as_str());
+        Some(Vec::from_iter(named).join(", ")).filter(|names| !names.is_empty())
+    };
+    if let Some(names) = names(&|meta| meta.shards.iter().any(|shard| shard.replicas == [node])) {
         output::say(&format!("warning: {node} still has the only copy of partitions of {names}"));
+    }
+    let is_absent = |listed: &Value| listed["name"] == node && listed["state"] == "absent";
+    if let Some(names) = names(&|meta| matches!(meta.replication.as_str(), "mst" | "eventual"))
+        && let Ok(nodes) = client.admin("nodes", None, &[], None).await
+        && nodes.as_array().into_iter().flatten().any(is_absent)
+    {
+        output::say(&format!(
+            "warning: {node} is absent, so any objects of {names} that only it has are missing until it returns"
+        ));
     }
 }
 

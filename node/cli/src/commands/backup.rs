@@ -114,6 +114,9 @@ async fn until<T>(stop: &CancellationToken, step: impl Future<Output = T>) -> Re
 pub(super) fn report_omissions(format: Format, header: &Header, fields: &mut Value) {
     (fields["omitted"], fields["left_out"]) = (json!(OMITTED), json!(header.left_out));
     fields["lost"] = json!(header.lost);
+    if !header.refilling.is_empty() {
+        fields["refilling"] = json!(header.refilling);
+    }
     if format == Format::Text {
         output::say(&format!(
             "not part of a backup: {}",
@@ -122,10 +125,21 @@ pub(super) fn report_omissions(format: Format, header: &Header, fields: &mut Val
         for lost in &header.lost {
             output::say(&format!("warning: the data was damaged: {lost}"));
         }
+        for (name, partitions) in &header.refilling {
+            warn_of_refills("backup", name, partitions);
+        }
         for name in &header.left_out {
             output::say(&format!("warning: the backup lacks collection {name}, which was being restored"));
         }
     }
+}
+
+/// Warns that a copy has read partitions from replicas that started empty.
+pub(super) fn warn_of_refills(copy: &str, collection: &str, partitions: &[u32]) {
+    output::say(&format!(
+        "warning: the {copy} may lack objects of {collection}, because the partitions {partitions:?} were read from \
+         replicas that started empty"
+    ));
 }
 
 fn report_protected(format: Format, protected: &[(Location, &str)], fields: &mut Value) {

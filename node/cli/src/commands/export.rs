@@ -9,17 +9,20 @@ mod merge;
 mod recording;
 pub(super) mod table;
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use indicatif::ProgressBar;
-use odgm_shard_client::GridClient;
 use odgm_shard_client::copy::Write;
+use odgm_shard_client::{GridClient, Identity};
+use odgm_shard_protocol::object::CollectionName;
 use serde_json::json;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use self::merge::Merge;
 use self::table::Table;
 use super::arguments::{Common, Export, ExportFormat, RecordFormat};
+use super::backup::warn_of_refills;
 use super::progress::{self, Stream, Unit, counted};
 use super::session;
 use crate::output::{self, Failure, Format};
@@ -54,7 +57,7 @@ async fn export(
     kind: RecordFormat,
 ) -> Result<(), Failure> {
     let (started, collection) = (Instant::now(), &arguments.collection);
-    let meta = client.meta(collection).await?;
+    let before = client.identity(collection, None).await?;
     Box::pin(client.check_moment(collection, "**")).await?;
     // A bar would garble data that goes to the same terminal.
     let bar_of = |activity, total| match std::io::IsTerminal::is_terminal(&std::io::stdout()) {
@@ -66,7 +69,7 @@ async fn export(
         bar.set_length(client.collection(collection.as_str())?.list("**").totals().await?.count);
     }
 
-    let mut merge = Merge::new(client, collection, meta.partitions);
+    let mut merge = Merge::new(client, collection, before.meta.partitions);
     let mut writing = spawn_blocking(move || Sink::new(kind));
     while let Some(chunk) = merge.next_chunk().await? {
         bar.inc(chunk.len() as u64);
@@ -75,11 +78,7 @@ async fn export(
     }
     let sink = joined(writing).await?;
     drop(bar);
-    // The partitions of a collection that was created again or repartitioned hold other objects.
-    if client.meta(collection).await?.incarnation != meta.incarnation {
-        let cause = format!("collection {collection} got a new incarnation during the export; run it again");
-        return Err(Failure::Refused(cause));
-    }
+    let refilling = check_source(client, format, collection, before).await?;
     if let Sink::Table(table) = sink {
         let bar = bar_of("writing", merge.keys);
         joined(spawn_blocking(move || table.print(&bar, output::raw))).await?;
@@ -96,13 +95,36 @@ async fn export(
     if merge.keys != merge.objects {
         what += &format!(" with {}", counted(merge.keys, "key"));
     }
-    let fields = json!({
+    let mut fields = json!({
         "collection": collection.as_str(),
         "objects": merge.objects,
         "keys": merge.keys,
         "interrupted_partitions": interrupted,
     });
+    if !refilling.is_empty() {
+        fields["refilling"] = json!(refilling);
+    }
     progress::summary(format, Stream::Stderr, started, &format!("exported {what} from {collection}"), fields)
+}
+
+/// Compares the collection with its state before the export. Returns the partitions that may have lacked objects.
+async fn check_source(
+    client: &GridClient,
+    format: Format,
+    collection: &CollectionName,
+    before: Identity,
+) -> Result<Vec<u32>, Failure> {
+    let now = client.identity(collection, None).await?;
+    // The partitions of a collection that was created again or repartitioned hold other objects.
+    if now.meta.incarnation != before.meta.incarnation {
+        let cause = format!("collection {collection} got a new incarnation during the export; run it again");
+        return Err(Failure::Refused(cause));
+    }
+    let refilling = Vec::from_iter(BTreeSet::from_iter(before.refilling.into_iter().chain(now.refilling)));
+    if format == Format::Text && !refilling.is_empty() {
+        warn_of_refills("export", collection.as_str(), &refilling);
+    }
+    Ok(refilling)
 }
 
 /// Where the keys go. All calls block.

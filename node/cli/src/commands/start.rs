@@ -27,7 +27,6 @@ use crate::output::{self, Failure, Format};
 
 /// Runs a node until it is told to stop, or fails.
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
-    use_small_pages();
     let mut terminate = StopRequests::new(&start)?;
     let hangups = Hangups::new(&start)?;
 
@@ -114,16 +113,17 @@ fn restart() -> std::io::Error {
     execute_again(None)
 }
 
-/// Makes the allocator of a node with little memory return freed pages within milliseconds. By default it keeps them
-/// for a second, which under load adds more than the write buffer.
+/// Makes the allocator return freed pages after a second instead of four. Under load, even a second adds more than
+/// the write buffer, so a node with little memory returns them within milliseconds.
 pub(super) fn prepare_allocator() {
+    configure_allocator("MIMALLOC_ARENA_PURGE_MULT", "1");
     if MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024)) {
         configure_allocator("MIMALLOC_PURGE_DELAY", "10");
     }
 }
 
 /// The allocator reads its variables only when the process starts. A value chosen by the user is kept.
-pub(super) fn configure_allocator(variable: &str, value: &str) {
+fn configure_allocator(variable: &str, value: &str) {
     if std::env::var_os(variable).is_none() {
         let error = execute_again(Some((variable, value)));
         tracing::warn!(%error, "failed to configure the allocator; using its defaults");
@@ -158,15 +158,6 @@ fn read_token(http: &HttpSection) -> Result<Option<TokenFile>, Failure> {
     let open = || TokenFile::open(path).map(|token| token.trusting_localhost(http.trust_localhost));
     let token = (!path.is_empty()).then(open).transpose();
     token.map_err(|error| Failure::Refused(format!("http.token_file {path}: {error}")))
-}
-
-/// Disables huge pages, which the allocator requests. Each thread has its own part of the heap. A node with
-/// hundreds of partitions has hundreds of threads that allocate little, so most of each 2 MiB page would be
-/// empty.
-fn use_small_pages() {
-    if let Err(error) = odgm_transport::platform::disable_huge_pages() {
-        tracing::debug!(%error, "failed to disable transparent huge pages");
-    }
 }
 
 /// Waits for a request to stop or a failure; returns the exit code. Prints `greeting` once the node is ready.

@@ -237,7 +237,7 @@ fn a_client_compiles_neither_consensus_nor_storage_nor_the_state_machine() {
 #[test]
 fn a_program_that_embeds_a_node_compiles_neither_the_command_line_nor_the_benchmarks() {
     let program = compiled_for("odgm", &["--no-default-features", "--features", "node"]);
-    let embedding = compiled_for("odgm-examples", &[]);
+    let embedding = compiled_for("odgm", &["--no-default-features", "--features", "embedded"]);
     assert!(embedding.contains("odgm-node-mirror"));
     for library in ["odgm-node-cli", "odgm-bench", "clap"] {
         assert!(program.contains(library) && !embedding.contains(library), "{library}");

@@ -128,3 +128,13 @@ fn no_descendant_outlives_the_lock_however_its_holder_ends() {
         assert!(next.status.success(), "{signal:?} {to_guard}: {next:?}");
     }
 }
+
+#[test]
+fn the_program_uses_no_huge_pages_and_its_command_still_may() {
+    let node = Node::start();
+    let mut holder = Holder::start(&node, "5s", "grep -h THP_enabled /proc/$PPID/status /proc/self/status");
+    assert_eq!(holder.line(), "THP_enabled:\t0");
+    let own = std::fs::read_to_string("/proc/self/status").unwrap();
+    assert_eq!(Some(holder.line().as_str()), own.lines().find(|line| line.starts_with("THP_enabled")));
+    assert_eq!(holder.exit_code(), Some(0));
+}

@@ -1,6 +1,6 @@
 //! Collections with `storage: memory`, beside others on disk.
 
-use odgm_harness::{Cluster, Node, Setup, until};
+use odgm_harness::{Cluster, Node, Plane, Setup, Wires, until};
 use odgm_transport::tcp_proxy::TcpProxy;
 
 const KINDS: [&str; 4] = ["raft", "mst", "eventual", "none"];
@@ -70,11 +70,20 @@ fn items(node: &Node) -> Option<u64> {
 
 /// Returns a cluster in which one replica slowly copies 64 objects, with its node and that of the source.
 async fn slow_copy_to_a_replica_that_started_without_a_source() -> (Cluster, Vec<TcpProxy>, [usize; 2]) {
+    let mut cluster = prepare_two_replicas();
+    let (links, [empty, full]) = restart_while_the_source_is_frozen(&mut cluster).await;
+    cluster[full].thaw();
+    until("the copy begins", || items(&cluster[empty]) > Some(0));
+    (cluster, links, [empty, full])
+}
+
+fn prepare_two_replicas() -> Cluster {
     let collection = "{name: default, partitions: 1, replicas: 2, replication: mst, storage: memory}";
-    let mut cluster = Cluster::prepare(&Setup {
-        settings: vec![format!("collections=[{collection}]")],
-        ..Setup::default()
-    });
+    Cluster::prepare(&Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() })
+}
+
+/// Returns the slow links between the nodes, and the nodes of the empty and of the frozen replica.
+async fn restart_while_the_source_is_frozen(cluster: &mut Cluster) -> (Vec<TcpProxy>, [usize; 2]) {
     let links = Vec::from_iter(cluster.iter().map(|node| TcpProxy::to(node.cluster.endpoint())));
     for node in 0..3 {
         let [one, other] = [1, 2].map(|step| links[(node + step) % 3].endpoint());
@@ -95,9 +104,7 @@ async fn slow_copy_to_a_replica_that_started_without_a_source() -> (Cluster, Vec
     until("the status names the replica", || is_refilling(&cluster[empty]));
 
     links.iter().flat_map(|link| [link.there(), link.back()]).for_each(|way| way.limit(1 << 20));
-    cluster[full].thaw();
-    until("the copy begins", || items(&cluster[empty]) > Some(0));
-    (cluster, links, [empty, full])
+    (links, [empty, full])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,6 +140,124 @@ async fn a_drained_replica_serves_until_a_replica_that_started_empty_has_its_obj
         serving.inspect(|node| assert_eq!(items(node), Some(64))).is_some()
     });
     drop((draining, links));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_started_empty_goes_on_yielding_to_a_full_one_that_is_drained() {
+    let mut cluster = prepare_two_replicas();
+    let wires = Wires::between(&mut cluster, &[Plane::Clients]);
+    let (links, [empty, full]) = restart_while_the_source_is_frozen(&mut cluster).await;
+    let client = cluster.client(empty).await;
+    // The empty replica holds the partition too, until the full one reaches its clients.
+    wires.cut_off(&[full]);
+    cluster[full].thaw();
+    until("the full replica serves", || [empty, full].map(|node| cluster[node].served("default")) == [0, 1]);
+    let name = format!("nodes/odgm-{full}");
+    let draining = tokio::spawn(async move { client.admin(&name, Some("drain"), &[], None).await });
+    until("the third node gets a replica", || cluster[3 - empty - full].shard("default").is_some());
+    wires.restore();
+    until("another replica serves", || {
+        let serving =
+            cluster.iter().enumerate().find(|(at, node)| *at != full && node.served("default") == 1);
+        serving.inspect(|(_, node)| assert_eq!(items(node), Some(64))).is_some()
+    });
+    drop((draining, links));
+}
+
+#[test]
+fn the_drain_of_an_absent_node_warns_of_the_objects_that_only_it_may_have() {
+    let mut cluster = prepare_two_replicas();
+    cluster.restart();
+    let warns = |node: &Node| {
+        let output = node.run(&["node", "drain", "odgm-2", "--timeout", "2s"]);
+        odgm_harness::stderr(&output).contains("odgm-2 is absent, so any objects of default")
+    };
+    assert!(!warns(&cluster[0]));
+    cluster[2].kill();
+    until("the drain warns", || warns(&cluster[0]));
+}
+
+#[test]
+fn copies_from_a_replica_that_started_empty_warn_and_keep_the_last_full_backup() {
+    const WARNING: &str = "may lack objects of default, because the partitions [0] were read from replicas";
+    let collection = "{name: default, partitions: 1, replicas: 2, replication: mst, storage: memory}";
+    let mut cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() });
+    let empty = cluster.await_serving("default");
+    let full = (0..3).find(|node| *node != empty && cluster[*node].shard("default").is_some()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let backups = dir.path().to_str().unwrap();
+    let copy = |node: &Node| {
+        node.done(&["put", "default/robot", "here"]);
+        [&["backup", backups, "--keep", "1"][..], &["export", "default"]].map(|command| {
+            let output = node.run(command);
+            assert!(output.status.success(), "{output:?}");
+            odgm_harness::stderr(&output).contains(WARNING)
+        })
+    };
+    assert_eq!(copy(&cluster[empty]), [false; 2]);
+
+    assert_eq!(cluster[empty].terminate(), Some(0));
+    cluster[full].freeze();
+    cluster[empty].restart();
+    until("the status names the replica", || is_refilling(&cluster[empty]));
+    for _ in 0..2 {
+        assert_eq!(copy(&cluster[empty]), [true; 2]);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+    }
+    cluster[full].thaw();
+    until("the replica is full", || !is_refilling(&cluster[empty]));
+    assert_eq!(copy(&cluster[empty]), [false; 2]);
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+}
+
+#[test]
+fn keep_protects_the_backups_from_before_the_last_and_the_largest_loss() {
+    for kind in ["mst", "none"] {
+        let collections =
+            format!("collections=[{{name: default, partitions: 2, replication: {kind}, storage: memory}}]");
+        let mut node = Node::start_with(None, &[&collections]);
+        let dir = tempfile::tempdir().unwrap();
+        let [a, b, c] = ["default/a", "default/b", "default/c"].map(|key| ["put", key, "1"]);
+        assert_eq!(back_up_after(&node, &dir, &[&a, &b, &c]), 1);
+        assert_eq!(back_up_after(&node, &dir, &[&["delete", "default/c"]]), 1, "a delete is no loss");
+        for files in [2, 3, 3] {
+            node.kill();
+            node.restart();
+            assert_eq!(back_up_after(&node, &dir, &[&c]), files, "{kind}");
+        }
+        let restore = odgm_harness::stderr(&node.run(&["restore", dir.path().to_str().unwrap()]));
+        assert!(restore.contains("the older backup"), "{restore}");
+        assert_eq!(back_up_after(&node, &dir, &[&a, &b]), 2, "{kind}");
+    }
+}
+
+#[test]
+fn a_rolling_restart_is_no_loss_for_a_backup_but_a_restart_of_all_nodes_is() {
+    let collection = "{name: default, partitions: 3, replication: mst, storage: memory}";
+    let mut cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() });
+    let dir = tempfile::tempdir().unwrap();
+    let keys = ["default/a", "default/b", "default/c", "default/d"];
+    keys.iter().for_each(|key| drop(cluster[0].done(&["put", key, "1"])));
+    assert_eq!(back_up_after(&cluster[0], &dir, &[]), 1);
+    for node in 0..3 {
+        assert_eq!(cluster[node].terminate(), Some(0));
+        cluster[node].restart();
+        until("the replicas are full", || !cluster.iter().any(is_refilling));
+        assert_eq!(back_up_after(&cluster[node], &dir, &[&["delete", keys[node]]]), 1);
+    }
+    cluster.iter_mut().for_each(Node::kill);
+    cluster.restart();
+    until("the replicas are full", || !cluster.iter().any(is_refilling));
+    assert_eq!(back_up_after(&cluster[0], &dir, &[&["put", keys[0], "2"], &["put", keys[1], "2"]]), 2);
+}
+
+/// Runs the commands and a backup with `--keep 1`. Returns the number of backups.
+fn back_up_after(node: &Node, dir: &tempfile::TempDir, commands: &[&[&str]]) -> usize {
+    commands.iter().for_each(|command| drop(node.done(command)));
+    node.done(&["backup", dir.path().to_str().unwrap(), "--keep", "1"]);
+    dir.path().read_dir().unwrap().count()
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! How nodes and the command line report the version of each node, and when a cluster switches to newer formats.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
-use odgm_harness::{Cluster, Node, Setup, until};
+use odgm_harness::{Cluster, Node, Setup, eventually, until};
 use odgm_shard_server::cluster::program::FORMATS;
 use odgm_transport::Session;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
@@ -14,25 +15,67 @@ use serde_json::{Value, json};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Replaces the third node with a mock of a later version that only identifies itself.
-async fn later_node(nodes: &[Node], status: &Value) -> (Arc<ZenohSession>, Arc<Links>) {
+/// Replaces the third node with a mock that only replies to one request.
+async fn mock_node(
+    nodes: &[Node],
+    status: &Value,
+    request: &str,
+    answer: impl Fn() -> Value + Send + Sync + 'static,
+) -> (Arc<ZenohSession>, Arc<Links>) {
     let connect = nodes.iter().map(|node| node.cluster.endpoint().to_owned()).collect();
-    let session = ZenohSession::open(&SessionOptions::cluster(Vec::new(), connect), "later").await.unwrap();
+    let session = ZenohSession::open(&SessionOptions::cluster(Vec::new(), connect), "mock").await.unwrap();
     let (node, cluster) = (&status["node"]["id"], &status["cluster"]["id"]);
     let options = LinkOptions::new("odgm", PeerId(node.as_u64().unwrap()), "odgm-2", 1);
     let links = Links::open(session.clone(), Arc::new(TokioTimer::current().unwrap()), options).unwrap();
     links.set_cluster(cluster.as_str().unwrap().parse().unwrap());
-    let hello = json!({"hello": {
-        "node": node, "name": "odgm-2", "zone": "", "cluster": cluster, "you_were_replaced": false,
-        "program": {"version": "9.0.0", "formats": 9},
-    }});
-    let hello = Bytes::from(format!("\u{2}{hello}"));
+    let request = request.to_owned();
     links.serve(Arc::new(move |incoming| {
-        if let Some(reply) = incoming.reply.filter(|_| incoming.payload == b"\x02\"hello\""[..]) {
-            reply.send(hello.clone());
+        if let Some(reply) = incoming.reply.filter(|_| incoming.payload == format!("\u{2}\"{request}\"")) {
+            reply.send(Bytes::from(format!("\u{2}{}", json!({&request: answer()}))));
         }
     }));
     (session, links)
+}
+
+/// Replaces the third node with a mock of a later version that only identifies itself.
+async fn later_node(nodes: &[Node], status: &Value) -> (Arc<ZenohSession>, Arc<Links>) {
+    let hello = json!({
+        "node": status["node"]["id"], "name": "odgm-2", "zone": "", "cluster": status["cluster"]["id"],
+        "you_were_replaced": false, "program": {"version": "9.0.0", "formats": 9},
+    });
+    mock_node(nodes, status, "hello", move || hello.clone()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_format_is_reported_only_once_the_nodes_use_it() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let third = cluster[2].status().unwrap();
+    assert_eq!(cluster[2].terminate(), Some(0));
+    // The number of replies in which the mock will still name the previous format.
+    let behind = Arc::new(AtomicU32::new(0));
+    let left = behind.clone();
+    let (session, links) = mock_node(&cluster[..2], &third, "replicas", move || {
+        let is_behind =
+            left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
+        json!({"replicas": [], "met": [], "formats": FORMATS - u32::from(is_behind)})
+    })
+    .await;
+    until("the mock is connected", || links.peers().len() == 2);
+    let client = cluster.client(0).await;
+    let formats = async |op| client.admin("cluster", op, &[], None).await.unwrap()["formats"].clone();
+
+    behind.store(u32::MAX, Ordering::SeqCst);
+    eventually("a node that stays behind is given up on", async || {
+        formats(None).await == FORMATS && behind.load(Ordering::SeqCst) < u32::MAX
+    })
+    .await;
+    for op in [None, Some("finalize")] {
+        behind.store(3, Ordering::SeqCst);
+        assert_eq!(formats(op).await, FORMATS);
+        assert_eq!(behind.load(Ordering::SeqCst), 0, "{op:?} did not wait for the node");
+    }
+    links.close();
+    session.close().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

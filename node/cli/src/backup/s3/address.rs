@@ -86,7 +86,7 @@ impl Address {
     pub(super) fn open(&self) -> io::Result<(&AmazonS3, Path)> {
         let store = self.store.get_or_init(|| {
             // This fails if a provider is already installed, which is then used.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            let _ = odgm_transport::crypto::provider().install_default();
             let mut builder = AmazonS3Builder::from_env()
                 .with_bucket_name(&self.bucket)
                 .with_http_connector(Connector)

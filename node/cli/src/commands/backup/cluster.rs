@@ -6,14 +6,15 @@ use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
 use odgm_node_mirror::{roster, topics};
 use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
-use odgm_shard_client::{ClientError, GridClient, Selected};
+use odgm_shard_client::{ClientError, GridClient, Identity, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
 use serde::Deserialize;
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::{
-    BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Settings, Source, blocking,
+    BackupWriter, Catalog, Header, Memory, NewBackup, Section, SectionWriter, Settings, Source, blocking,
 };
 use crate::commands::description;
 use crate::commands::list::selected;
@@ -36,8 +37,7 @@ pub(super) async fn copy(
     for described in describe(client, names).await? {
         let (name, description) = parse(&described)?;
         if described["restore"]["complete"] != false {
-            let source = inspect(client, &name, description.partitions, &described).await?;
-            collections.push((name.clone(), description.partitions, source.incarnation.clone()));
+            let mut source = inspect(client, &name, description.partitions, &described).await?;
             if description.others.get("capture").and_then(Value::as_array).is_some_and(|all| !all.is_empty())
             {
                 let marks = Box::pin(topics::read(client, &name)).await;
@@ -45,6 +45,15 @@ pub(super) async fn copy(
             }
             let robots = Box::pin(roster::read(client, &name)).await;
             backup.header.add_robots(name.as_str(), or_warn(robots, "the list of the robots", &name));
+            let identity = client.identity(&name, None).await?;
+            if let Some(id) = memory_id(&identity) {
+                let count = async || client.list(selected(&name, "**".to_owned())).totals().await;
+                let keys = Retry::copy(CopyOptions::default().max_outage).run(count).await?.count;
+                source.memory = Some(Memory { id, keys });
+            }
+            let refilling = identity.refilling;
+            collections.push((name.clone(), description.partitions, source.clone()));
+            backup.header.refilling.extend((!refilling.is_empty()).then(|| (name.to_string(), refilling)));
             backup.header.add(description, source);
         } else if names.is_empty() {
             backup.header.left_out.push(name.to_string());
@@ -72,10 +81,17 @@ pub(super) async fn copy(
         .map(|(name, partition)| copy_partition(client, name, partition, &writer, &bar));
     let sections = copies.buffer_unordered(PARTITIONS).try_collect().await?;
     // A collection that was created again may have another description, and another number of partitions.
-    for (name, _, incarnation) in &collections {
-        if client.meta(name).await?.incarnation != *incarnation {
+    for (name, _, source) in &collections {
+        let now = client.identity(name, None).await?;
+        if now.meta.incarnation != source.incarnation {
             return Err(Failure::Refused(format!(
                 "collection {name} got a new incarnation during the backup; run it again"
+            )));
+        }
+        let has_lost = source.has_objects && memory_id(&now) != source.memory.map(|memory| memory.id);
+        if (has_lost || !now.refilling.is_empty()) && !header.refilling.contains_key(name.as_str()) {
+            return Err(Failure::Refused(format!(
+                "collection {name} moved to a replica that may lack objects during the backup; run it again"
             )));
         }
     }
@@ -110,6 +126,10 @@ fn parse(described: &Value) -> Result<(CollectionName, Settings), Failure> {
     Ok((settings.validate().map_err(malformed)?, settings))
 }
 
+fn memory_id(identity: &Identity) -> Option<u64> {
+    identity.memory_id.as_ref().map(|id| xxh3_64(id.as_bytes()))
+}
+
 /// Returns the identity and the state of a collection, for which it lists one key of each partition.
 async fn inspect(
     client: &GridClient,
@@ -133,6 +153,7 @@ async fn inspect(
         incarnation,
         revisions: pages.iter().flatten().map(|page| page.revision).sum(),
         has_objects: pages.iter().flatten().any(|page| !page.objects.is_empty()),
+        memory: None,
     })
 }
 

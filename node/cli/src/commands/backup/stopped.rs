@@ -143,6 +143,7 @@ fn inspect(
             incarnation: collection.incarnation.clone(),
             revisions: holdings.iter().map(|holding| holding.revision).sum(),
             has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),
+            memory: None,
         };
         if collection.is_volatile() {
             output::say(&format!(

@@ -22,7 +22,7 @@ pub(super) fn settings(site: &str) -> Value {
 
 /// Never completes. `client` is connected to the robot's node.
 pub(super) async fn work(client: GridClient) {
-    for step in 0_u32.. {
+    for step in (0..u32::MAX).cycle() {
         if let Err(error) = advance(&client, step).await {
             tracing::debug!(%error, "failed to report the patrol");
         }

@@ -29,7 +29,7 @@ pub(super) async fn export(client: &GridClient, format: Format, arguments: &Expo
     if std::io::stdout().is_terminal() {
         return Err(Failure::Usage(format!("MCAP is binary; redirect it, as in > {collection}.mcap")));
     }
-    let meta = client.meta(collection).await?;
+    let before = client.identity(collection, None).await?;
     Box::pin(client.check_moment(collection, "**")).await?;
     let names = CapturedNames::new(&client.captures(collection).await?);
     let reader =
@@ -62,14 +62,11 @@ pub(super) async fn export(client: &GridClient, format: Format, arguments: &Expo
                 }
             }
         }
-        for partition in (0..meta.partitions).map(Partition) {
+        for partition in (0..before.meta.partitions).map(Partition) {
             file = copy(reader(partition, "**"), file).await?;
         }
     }
-    if client.meta(collection).await?.incarnation != meta.incarnation {
-        let cause = format!("collection {collection} got a new incarnation during the export; run it again");
-        return Err(Failure::Refused(cause));
-    }
+    let refilling = super::check_source(client, format, collection, before).await?;
     let report = blocking(move || file.finish()).await?;
     for name in report.undefined.iter().filter(|_| format == Format::Text) {
         output::say(&format!(
@@ -78,12 +75,15 @@ pub(super) async fn export(client: &GridClient, format: Format, arguments: &Expo
         ));
     }
     let text = format!("exported {} from {collection}", counted(report.messages, "message"));
-    let fields = json!({
+    let mut fields = json!({
         "collection": collection.as_str(),
         "messages": report.messages,
         "omitted": report.omitted,
         "undefined_types": report.undefined,
     });
+    if !refilling.is_empty() {
+        fields["refilling"] = json!(refilling);
+    }
     progress::summary(format, Stream::Stderr, started, &text, fields)?;
     report.first_omission.map_or(Ok(()), |first| {
         Err(Failure::Refused(format!("the file omits {}, such as {first}", counted(report.omitted, "value"))))

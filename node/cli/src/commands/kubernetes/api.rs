@@ -59,7 +59,7 @@ impl Api {
             CertificateDer::pem_slice_iter(read("ca.crt")?.as_bytes()).collect::<Result<Vec<_>, _>>()?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(odgm_transport::crypto::provider());
         let signed =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
         let tls = ClientConfig::builder_with_provider(provider)

@@ -17,15 +17,15 @@ pub(super) struct Watchdog(Arc<Mutex<Option<Probe>>>);
 
 impl Watchdog {
     pub(super) fn start() -> Self {
-        let (watchdog, mut microseconds) = (Watchdog::default(), 0);
-        if sd_notify::watchdog_enabled(false, &mut microseconds) {
+        let watchdog = Watchdog::default();
+        if let Some(timeout) = sd_notify::watchdog_enabled() {
             let watched = watchdog.clone();
             tokio::spawn(async move {
                 loop {
                     // This takes the locks of all components, so a deadlock stops the notifications.
                     drop(watched.0.lock().unpoisoned().as_ref().map(Probe::checks));
                     notify(&[NotifyState::Watchdog]);
-                    tokio::time::sleep(Duration::from_micros(microseconds / 4)).await;
+                    tokio::time::sleep(timeout / 4).await;
                 }
             });
         }
@@ -48,7 +48,7 @@ pub(super) async fn report_readiness(node: &Node) {
 }
 
 fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(false, states) {
+    if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "failed to notify systemd");
     }
 }

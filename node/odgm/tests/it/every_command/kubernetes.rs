@@ -36,7 +36,12 @@ fn serve_api(dir: &Path) -> (u16, mpsc::Receiver<Value>) {
     let certificate = CertificateDer::from_pem_file(dir.join("api.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(dir.join("api.key")).unwrap();
     let tls = Arc::new(
-        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key).unwrap(),
+        ServerConfig::builder_with_provider(Arc::new(odgm_transport::crypto::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .unwrap(),
     );
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
