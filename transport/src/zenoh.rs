@@ -84,7 +84,7 @@ pub struct ZenohSession {
     /// Cloned for each call in flight.
     calls: Arc<()>,
     large: LargeSamples,
-    links: Arc<TransportGuard>,
+    pub(crate) links: Arc<TransportGuard>,
     mode: Mode,
     has_login: bool,
     tunnels: Arc<Tunnels>,
@@ -160,7 +160,7 @@ impl ZenohSession {
         let Some(socket) = self.socket.clone() else { return };
         let lease_ms = *self.runtime.config().lock().transport().link().tx().lease();
         let own = u128::from_le_bytes(self.session.zid().to_le_bytes());
-        let [links, nodes, closing, lost] = [&self.links; 4].map(Arc::clone);
+        let [links, nodes, closing, accepted, lost] = [&self.links; 5].map(Arc::clone);
         let listens = Arc::new(self.runtime.get_locators());
         gateway.forward_to(Backend {
             socket,
@@ -172,6 +172,7 @@ impl ZenohSession {
                 let (closing, listens) = (closing.clone(), listens.clone());
                 Box::pin(async move { closing.await_room(id, |link| was_accepted(&listens, link)).await })
             }),
+            note_accepted: Box::new(move |id| accepted.expect(id)),
             has_just_lost: Box::new(move |id| lost.has_just_lost(id)),
             is_node: Box::new(move |id| {
                 let id = u128::from_le_bytes(id.to_le_bytes());

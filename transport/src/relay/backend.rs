@@ -44,6 +44,8 @@ pub(crate) struct Backend {
     pub(crate) is_connected: IdTest,
     /// Whether the session can accept and keep a connection with this id. Waits while the last one is closing.
     pub(crate) has_room: Box<dyn Fn(ZenohIdProto) -> BoxFuture<'static, bool> + Send + Sync>,
+    /// Makes `has_room` count a connection that the session has accepted. Call it before the other side learns of that.
+    pub(crate) note_accepted: Box<dyn Fn(ZenohIdProto) + Send + Sync>,
     /// Whether the session's last connection with this id is closing, or has closed a moment ago.
     pub(crate) has_just_lost: IdTest,
     /// Whether this id belongs to a running node of the cluster.

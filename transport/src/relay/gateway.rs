@@ -302,7 +302,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_handshake_begins_only_if_the_session_will_keep_the_connection() {
-        let (gateway, _node) = relayed_session().await;
+        let (gateway, node) = relayed_session().await;
         let supported = describe(&mut dial(&gateway).await, false).await.unwrap();
 
         for (whatami, id) in [(WhatAmI::Client, "c1"), (WhatAmI::Peer, "e1")] {
@@ -323,6 +323,13 @@ mod tests {
 
             for round in 0..50 {
                 drop(stream);
+                if round % 2 == 0 {
+                    let links = node.links.clone();
+                    std::thread::spawn(move || {
+                        let _delayed = links.delay_announcements();
+                        std::thread::park_timeout(Duration::from_millis(30));
+                    });
+                }
                 stream = connect().await;
                 let closing = async { stream.read_to_end(&mut Vec::new()).await };
                 let closed = timeout(Duration::from_millis(5), closing).await;

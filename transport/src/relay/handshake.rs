@@ -136,6 +136,7 @@ pub(super) async fn log_in_for(
     acceptor: &mut (impl AsyncRead + AsyncWrite + Unpin),
     account: &Account,
     protocol: Protocol,
+    report: impl FnOnce(&Outcome),
 ) -> io::Result<Outcome> {
     syn.ext_auth = account::offer();
     let TransportBody::InitAck(mut ack) = Frame::exchange(TransportBody::InitSyn(syn), acceptor).await?
@@ -166,6 +167,7 @@ pub(super) async fn log_in_for(
     } else {
         Outcome::Closed
     };
+    report(&outcome);
     Frame::send(answer, opener).await.map(|()| outcome)
 }
 

@@ -215,30 +215,33 @@ impl Listener {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let mut local = backend.connect().await?;
+        // Nodes also dial, and zenoh refuses a link for a transport that is closing as it does a wrong password.
+        let is_returning = |(id, _)| (backend.is_node)(id) && (backend.has_just_lost)(id);
+        let report = |outcome: &Outcome| match outcome {
+            Outcome::Opened { .. } => opener.into_iter().for_each(|(id, _)| (backend.note_accepted)(id)),
+            Outcome::LoginRejected { .. } if opener.is_some_and(is_returning) => {}
+            Outcome::LoginRejected { user } => failures.login(address, user),
+            Outcome::LoginMissing if chain.is_empty() => {
+                failures.refusal(address, "the client has no user and password");
+            }
+            Outcome::LoginMissing => {
+                failures.refusal(
+                    address,
+                    "the client has no user and password, and its certificate has no roles",
+                );
+            }
+            _ => {}
+        };
         let outcome = match admitted {
             Some((syn, suffix)) => {
                 if syn.ext_auth.is_some() {
                     failures.refusal(address, "a listener with fixed roles accepts no user and password");
                 }
-                handshake::log_in_for(syn, remote, &mut local, &Account::of_suffix(suffix), self.protocol)
-                    .await?
+                let account = Account::of_suffix(suffix);
+                handshake::log_in_for(syn, remote, &mut local, &account, self.protocol, report).await?
             }
             None if self.name.is_some() => return Err(io::ErrorKind::PermissionDenied.into()),
             None => {
-                // Nodes also dial, and zenoh refuses a link for a transport that is closing as it does a wrong password.
-                let is_returning = |(id, _)| (backend.is_node)(id) && (backend.has_just_lost)(id);
-                let report = |outcome: &Outcome| match outcome {
-                    Outcome::LoginRejected { .. } if opener.is_some_and(is_returning) => {}
-                    Outcome::LoginRejected { user } => failures.login(address, user),
-                    Outcome::LoginMissing if chain.is_empty() => {
-                        failures.refusal(address, "the client has no user and password");
-                    }
-                    Outcome::LoginMissing => failures.refusal(
-                        address,
-                        "the client has no user and password, and its certificate has no roles",
-                    ),
-                    _ => {}
-                };
                 let suffix_of = |user: &[u8]| {
                     if user == CERTIFICATE_USER.as_bytes() { suffix.clone() } else { of_users.clone() }
                 };

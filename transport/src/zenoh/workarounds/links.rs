@@ -177,6 +177,17 @@ impl TransportGuard {
         self.greeting.get_or_init(|| Box::new(greet));
     }
 
+    /// See [`Succession::expect`].
+    pub(crate) fn expect(&self, peer: ZenohIdProto) {
+        self.succession.expect(peer);
+    }
+
+    /// Keeps new transports from being recorded until the result is dropped, as if zenoh's thread were preempted.
+    #[cfg(test)]
+    pub(crate) fn delay_announcements(&self) -> impl Drop {
+        self.met.lock().unpoisoned()
+    }
+
     /// Waits while the last transport with a peer is closing, or has a link of which zenoh allows no second one. Returns
     /// whether the wait has ended in time, so that a new link cannot join a transport that is about to close.
     pub(crate) async fn await_room(&self, peer: ZenohIdProto, is_exclusive: impl Fn(&Link) -> bool) -> bool {

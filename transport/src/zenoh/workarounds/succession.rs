@@ -32,6 +32,8 @@ use crate::unpoisoned::Unpoisoned;
 
 /// How long a new transport waits for its predecessors. Then it is closed, and the peer is dialed again.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long zenoh may take to announce a transport that it has accepted.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a peer is remembered after its last transport was released. Must exceed the time between the
 /// registration of a transport and its notification.
 const RETENTION: Duration = Duration::from_secs(30);
@@ -56,6 +58,14 @@ struct Transports {
     opened: u64,
     unreleased: BTreeSet<u64>,
     last_release: Instant,
+    /// When zenoh accepted a transport that it has not announced yet.
+    accepted: Option<Instant>,
+}
+
+impl Default for Transports {
+    fn default() -> Self {
+        Transports { opened: 0, unreleased: BTreeSet::new(), last_release: Instant::now(), accepted: None }
+    }
 }
 
 /// Blocks the successors of a transport until it is dropped. It belongs in the transport's event handler, which zenoh
@@ -90,9 +100,8 @@ impl Succession {
         let number = {
             let mut peers = self.peers.lock().unpoisoned();
             peers.retain(|_, known| !known.unreleased.is_empty() || known.last_release.elapsed() < RETENTION);
-            let first =
-                || Transports { opened: 0, unreleased: BTreeSet::new(), last_release: Instant::now() };
-            let known = peers.entry(peer.zid).or_insert_with(first);
+            let known = peers.entry(peer.zid).or_default();
+            known.accepted = None;
             known.opened += 1;
             known.unreleased.insert(known.opened);
             known.opened
@@ -104,6 +113,14 @@ impl Succession {
         Tenure { succession: self.clone(), peer: peer.zid, number, refusal }
     }
 
+    /// Records that zenoh has answered the handshake of a peer. It announces the transport only afterwards
+    /// (`init_new_transport_unicast` in unicast/manager.rs), when the peer may already have dialed again.
+    pub(super) fn expect(&self, peer: ZenohIdProto) {
+        let mut peers = self.peers.lock().unpoisoned();
+        let known = peers.entry(peer).or_default();
+        known.accepted = known.unreleased.is_empty().then(Instant::now);
+    }
+
     /// Returns whether zenoh still holds a transport with the peer.
     pub(super) fn has_unreleased(&self, peer: ZenohIdProto) -> bool {
         self.had_within(peer, Duration::ZERO)
@@ -111,7 +128,11 @@ impl Succession {
 
     /// Returns whether zenoh has held a transport with the peer in the given time until now.
     pub(super) fn had_within(&self, peer: ZenohIdProto, time: Duration) -> bool {
-        let had = |known: &Transports| !known.unreleased.is_empty() || known.last_release.elapsed() < time;
+        let had = |known: &Transports| {
+            !known.unreleased.is_empty()
+                || known.last_release.elapsed() < time
+                || known.accepted.is_some_and(|accepted| accepted.elapsed() < ANNOUNCEMENT_TIMEOUT)
+        };
         self.peers.lock().unpoisoned().get(&peer).is_some_and(had)
     }
 
