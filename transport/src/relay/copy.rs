@@ -104,7 +104,8 @@ mod tests {
         let mut copying = pin!(both_ways(Box::new(remote), local));
         zenoh.write_all(&[7; 10_000]).await.unwrap();
         assert!(timeout(10 * LINGER, &mut copying).await.is_err());
-        drop(zenoh);
+        // A process that another test is starting may hold a copy of the descriptor, so dropping it would not do.
+        zenoh.shutdown().await.unwrap();
         assert!(timeout(10 * LINGER, copying).await.is_ok());
     }
 }
