@@ -17,7 +17,8 @@ MIB = 1 << 20
 @pytest.fixture(scope="module", params=SETUPS, ids="-".join)
 def cluster(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("cluster")
-    nodes = prepare_cluster(directory, COLLECTION)
+    # With a capture, the nodes exchange ticks, which must not keep their connections from being idle.
+    nodes = prepare_cluster(directory, COLLECTION | {"capture": [{"keys": "fleet/**"}]})
     transport = configure(nodes, directory, *request.param)
     for node in nodes:
         node.config["zenoh"]["backlog_bytes"] = "16MiB"

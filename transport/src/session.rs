@@ -14,6 +14,9 @@ pub use self::client::{ConnectedClient, Probe};
 pub use self::source::{PublisherId, Source};
 use crate::{KeyExpr, Result};
 
+/// The encoding of samples that only measure a delay. A connection that carries nothing else counts as idle.
+pub const TICK_ENCODING: &str = "odgm/tick";
+
 /// The commit time of a sample: an NTP64 time and the id of the clock that produced it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Timestamp {

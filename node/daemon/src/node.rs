@@ -384,6 +384,9 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(full_followers::follow(context.disk.clone()));
     let (supervisor, stop) = (host.supervisor.clone(), member.stop.clone());
     tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
+    let root = &member.config.cluster.root;
+    let ticks = member.liveness.clone().measure_delays::<CoreRuntime>(host.client.clone(), root);
+    tasks.spawn(member.stop.clone().run_until_cancelled_owned(ticks));
     tasks.spawn(sampling::watch(host.clone(), context.activity.clone()));
     tasks.spawn(queries::serve(context.clone()));
     let node = member.clone();

@@ -4,11 +4,13 @@
 //! connections work. A round that begins late reveals a pause of this process. Ages are counted in rounds, so that
 //! such a pause is not blamed on the other nodes.
 
+mod clocks;
 mod exchange;
 mod message;
 mod pause;
 mod stalls;
 mod statuses;
+mod ticks;
 
 pub use exchange::Liveness;
 pub use message::{Behind, NODE_MESSAGE, NodeStatus, decode, encode};

@@ -24,8 +24,12 @@ pub(super) fn subscribe(
     liveness: Arc<Liveness>,
 ) -> Result<CaptureRouter> {
     liveness.set_forwards_samples(true);
-    let router = CaptureRouter::on::<SimulatedRuntime>(Arc::new(InProcess(front.clone())), 1 << 20)
-        .with_liveness(liveness);
+    let session = Arc::new(InProcess(front.clone()));
+    life::spawn(
+        Life::current(),
+        liveness.clone().measure_delays::<SimulatedRuntime>(session.clone(), "odgm"),
+    );
+    let router = CaptureRouter::on::<SimulatedRuntime>(session, 1 << 20).with_liveness(liveness);
     let replica = |group| CapturingReplica {
         group: GroupId(group),
         collection: around.collection.clone(),

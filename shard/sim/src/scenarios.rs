@@ -15,7 +15,7 @@ use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
-use super::samples::Sampler;
+use super::samples::{Delay, Sampler};
 use super::surroundings::name;
 use super::{damage, transfers, world};
 
@@ -48,6 +48,8 @@ pub enum Scenario {
     LateSampleWithAFastClock,
     /// A sample waits in a node that is frozen for a moment, and a later command overtakes it.
     SampleInAFrozenNode,
+    /// A sample is delayed between the client ports of two nodes, and a later command overtakes it.
+    SampleOnASlowLink,
     /// A follower whose clock is an hour ahead gets a sample and a later command in a snapshot, and then leads.
     SnapshotWithAFastClock,
     /// After all clocks were set back, a replica restarts, leads, sets a TTL, and hands over to one that kept running.
@@ -99,7 +101,8 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         }
         Scenario::RestartWithAnEarlyClock => lead_after_a_restart(cluster, client, -HOUR_NS).await,
         Scenario::RestartWithAFastClock => Sampler::new(cluster).before_a_fast_clock_catches_up().await,
-        Scenario::SampleInAFrozenNode => Sampler::new(cluster).through_frozen_nodes().await,
+        Scenario::SampleInAFrozenNode => Sampler::new(cluster).through_another_node(Delay::Frozen).await,
+        Scenario::SampleOnASlowLink => Sampler::new(cluster).through_another_node(Delay::SlowLink).await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::NodeResumes { stays_connected } => resume_node(cluster, &client, stays_connected).await,
         Scenario::RebuildAfterAnUnsentWrite => {

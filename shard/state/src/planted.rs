@@ -122,6 +122,10 @@ bugs! {
     CommandOvertakesSample = "command-overtakes-sample",
     /// A replica does not check whether a command has overtaken the samples in a stalled node.
     IgnoreStalls = "ignore-stalls",
+    /// A node does not notice that the samples which another one forwards are delayed.
+    IgnoreLateTicks = "ignore-late-ticks",
+    /// A divergent replica takes a sample for new whenever it has matched no change with it.
+    TrustUnmarkedChanges = "trust-unmarked-changes",
     /// A captured sample is taken for an earlier command with the same value.
     SampleMatchesCommand = "sample-matches-command",
     /// A replica orders captured samples and the changes of its leader by its own wall clock.

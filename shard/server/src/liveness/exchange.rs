@@ -12,9 +12,10 @@ use odgm_transport::link::{Class, Incoming, Links, PeerId};
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
+use super::clocks::Clocks;
 use super::message::{Acknowledgement, Message, NodeStatus, decode, encode};
 use super::pause::{Contact, DRAIN_STEP, Pauses};
-use super::stalls::{Stall, Stalls, TICK};
+use super::stalls::{Stall, Stalls};
 use super::statuses::{Statuses, clock_error};
 use crate::runtime::{Runtime, unix_ms};
 
@@ -30,13 +31,14 @@ type Peers = watch::Receiver<BTreeMap<PeerId, String>>;
 pub struct Liveness {
     pub(crate) links: Arc<Links>,
     /// Locked while it is queued, so that no status overtakes a newer one.
-    own: Mutex<NodeStatus>,
+    pub(super) own: Mutex<NodeStatus>,
     /// Copied on write, so that readers share the table.
     pub(crate) statuses: watch::Sender<Arc<Statuses>>,
     pub(crate) pauses: watch::Sender<Pauses>,
-    stalls: Mutex<Stalls>,
-    /// Whether this node looks for its own short pauses.
-    ticks: watch::Sender<bool>,
+    pub(super) stalls: Mutex<Stalls>,
+    pub(super) clocks: Mutex<Clocks>,
+    /// Whether samples of captured keys may pass this node.
+    pub(super) ticks: watch::Sender<bool>,
     /// The wall clock of the runtime, once the rounds have begun.
     wall_clock: OnceLock<fn() -> u64>,
 }
@@ -50,6 +52,7 @@ impl Liveness {
             statuses: watch::Sender::default(),
             pauses: watch::Sender::default(),
             stalls: Mutex::default(),
+            clocks: Mutex::default(),
             ticks: watch::Sender::new(false),
             wall_clock: OnceLock::new(),
         })
@@ -99,49 +102,6 @@ impl Liveness {
             drop(R::spawn(self.exchange::<R>()));
             self.beat::<R>(&mut peers, &writes_can_wait).await;
             R::sleep(begin()).await;
-        }
-    }
-
-    /// Sets whether samples of captured keys may pass this node, which then reports its short pauses too.
-    pub fn set_forwards_samples(&self, forwards: bool) {
-        self.ticks.send_if_modified(|ticks| std::mem::replace(ticks, forwards) != forwards);
-    }
-
-    /// See [`Stalls::may_reorder`]. Ask a moment after the sample, because a node forwards and reports at the same time.
-    pub(crate) fn may_reorder(&self, command: Duration, sample: Duration) -> bool {
-        self.stalls.lock().unpoisoned().may_reorder(command, sample)
-    }
-
-    /// Reports the [stalls](super::stalls) of this node, unless it is alone and so should sleep when idle. Never completes.
-    pub(crate) async fn report_stalls<R: Runtime>(&self) {
-        let (mut ticks, mut peers) = (self.ticks.subscribe(), self.links.watch());
-        loop {
-            let _ = ticks.wait_for(|ticks| *ticks).await;
-            let _ = peers.wait_for(|peers| !peers.is_empty()).await;
-            let mut last = R::uptime();
-            while *ticks.borrow() && !peers.borrow().is_empty() {
-                R::sleep(TICK).await;
-                let now = R::uptime();
-                let new = Stall::between(std::mem::replace(&mut last, now), now);
-                let old = self.own.lock().unpoisoned().stall;
-                if new.is_some() || old.is_some_and(|old| !old.is_recent(now)) {
-                    self.update(|own| own.stall = new);
-                }
-            }
-            self.update(|own| own.stall = None);
-        }
-    }
-
-    /// Records the stalls in the statuses of all nodes, when each first appears. Never completes.
-    pub(crate) async fn follow_stalls<R: Runtime>(&self) {
-        let (mut changes, mut known) = (self.statuses.subscribe(), Vec::new());
-        while changes.changed().await.is_ok() {
-            let current =
-                Vec::from_iter(self.statuses().valid().filter_map(|(node, it)| Some((node, it.stall?))));
-            for (_, stall) in current.iter().filter(|reported| !known.contains(*reported)) {
-                self.stalls.lock().unpoisoned().add(*stall, R::uptime());
-            }
-            known = current;
         }
     }
 

@@ -8,9 +8,13 @@ use zenoh::internal::buffers::{HasWriter, Reader, ZSlice};
 use zenoh_codec::{RCodec, WCodec, Zenoh080};
 use zenoh_protocol::common::imsg;
 use zenoh_protocol::core::{Bits, Field, Priority, Reliability};
+use zenoh_protocol::network::{NetworkBody, NetworkMessage, Push};
 use zenoh_protocol::transport::{
     Close, FragmentHeader, FrameHeader, InitAck, TransportBody, TransportMessage, TransportSn, id,
 };
+use zenoh_protocol::zenoh::PushBody;
+
+use crate::session::TICK_ENCODING;
 
 const PREFIX_BYTES: usize = 2;
 /// The most that the prefix, the compression header and the header of a frame or fragment take.
@@ -127,6 +131,25 @@ impl<'a> Batch<'a> {
         }
         Ok(messages)
     }
+}
+
+/// Returns whether the bytes are one or more batches of nothing but [ticks](TICK_ENCODING).
+pub(super) fn are_ticks(mut bytes: &[u8], format: Format) -> bool {
+    let is_tick = |message: &NetworkMessage| match &message.body {
+        NetworkBody::Push(Push { payload: PushBody::Put(put), .. }) => {
+            put.encoding.schema.as_deref() == Some(TICK_ENCODING.as_bytes())
+        }
+        _ => false,
+    };
+    let has_only_ticks = |body: &TransportBody| matches!(body, TransportBody::Frame(frame) if frame.payload.iter().all(is_tick));
+    while let Ok(Some(batch)) = Batch::take(&mut bytes, format)
+        && batch.decode().is_ok_and(|bodies| bodies.iter().all(has_only_ticks))
+    {
+        if bytes.is_empty() {
+            return true;
+        }
+    }
+    false
 }
 
 fn length(bytes: &[u8]) -> Option<usize> {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use zenoh_protocol::core::WhatAmI;
 
 use super::backlog::{BURST_BYTES, Backlog};
-use super::batch::{Batch, BatchReader};
+use super::batch::{Batch, BatchReader, are_ticks};
 use super::budget::Share;
 use super::editor::Editor;
 use super::farewell::Farewell;
@@ -89,7 +89,7 @@ impl Connection<'_> {
             (Direction::default(), FirstFrames::of(self.party), Instant::now());
         let copying = async {
             while let Some(read) = reader.read(&mut remote).await {
-                self.is_active.store(true, Ordering::Relaxed);
+                self.note_activity(read);
                 let (mut unread, mut edited) = (read, None);
                 while let Some(batch) = Batch::take(&mut unread, self.party.format)? {
                     // Nodes close such connections themselves.
@@ -127,6 +127,13 @@ impl Connection<'_> {
             tracing::debug!(address = %self.party.address, %error, "closing a connection");
         }
         local.shutdown().await
+    }
+
+    /// Only a due renewal resets the flag, so the batches of other connections are not decoded.
+    fn note_activity(&self, read: &[u8]) {
+        if !self.is_active.load(Ordering::Relaxed) && !are_ticks(read, self.party.format) {
+            self.is_active.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Discards what a [resumed](super::resumed) connection sends, until the party closes it or its lease expires.
@@ -245,7 +252,7 @@ impl Connection<'_> {
                 sent = send(remote, &mut output.sending), if output.sending.is_some() => sent?,
                 read = reader.read(local), if reads => {
                     is_open = read.is_some();
-                    self.is_active.store(true, Ordering::Relaxed);
+                    self.note_activity(read.unwrap_or_default());
                     self.enqueue(read.unwrap_or_default(), output, is_node, opened.elapsed())?;
                 }
                 () = async { sleep(WAIT_INTERVAL).await }, if !reads || holds => {}
