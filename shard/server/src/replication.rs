@@ -195,6 +195,12 @@ pub trait ShardState: Send + Sync + Debug {
         false
     }
 
+    /// Returns whether a replica that writes without the others has been unreachable at any time since the last call,
+    /// so that this one may have missed its writes.
+    fn take_cut_off(&self) -> bool {
+        false
+    }
+
     /// Sets the receiver of the writes that this replica skips. Only one that writes without the others skips any.
     fn report_skipped(&self, _sink: SkipSink) {}
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use odgm_checker::history::{Action, Answer, Wanted};
 use odgm_shard_protocol::object::ReplicaId;
+use odgm_shard_server::cluster::Replication;
 use odgm_transport::KeyExpr;
 use openraft_rt::AsyncRuntime;
 
@@ -16,7 +17,7 @@ use super::facts::{Seen, Spot};
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
-use super::{transfers, world};
+use super::{life, transfers, world};
 
 /// The numbers of the clients.
 const SAMPLER: u64 = 3;
@@ -28,6 +29,13 @@ const CALM: Duration = Duration::from_secs(7);
 
 /// The value of a key.
 type State = Option<&'static str>;
+
+/// Why a node is slow to forward a sample.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Delay {
+    Frozen,
+    SlowLink,
+}
 
 pub(super) struct Sampler {
     client: Client,
@@ -73,6 +81,7 @@ impl Sampler {
         // Behind a slow link, a replica applies changes before it receives their samples.
         let slow = world::one_in(3).then(|| name(cluster.any_node()));
         slow.iter().for_each(|node| {
+            cluster.around.oracle.note(|| format!("samples reach {node} late"));
             cluster.around.front.slow_down(&session_name(1, SAMPLER), node, Duration::from_millis(100))
         });
         for kills in [false, true] {
@@ -108,6 +117,9 @@ impl Sampler {
             // A node that restarts and succeeds itself has not received the last samples (docs/reference/known-issues.md).
             let succeeds_itself = killed.is_some() && killed == cluster.serving(1).map(|(node, _)| node);
             SimulatedRuntime::sleep(calm.saturating_sub(world::now())).await;
+            if cluster.around.plan.kind != Replication::Raft {
+                self.rewrite_reported().await;
+            }
             self.check_or(if succeeds_itself { &before } else { &self.expected }).await;
         }
     }
@@ -166,27 +178,45 @@ impl Sampler {
         self.check().await;
     }
 
-    /// Delays a sample for as long as another node is frozen, as if that had to forward it. If the sample undoes a command
-    /// of that time, its key must be reported.
-    pub(super) async fn through_frozen_nodes(mut self) {
+    /// Delays a sample for as long as another node would, if that had to forward it. If the sample undoes a command of
+    /// that time, its key must be reported.
+    pub(super) async fn through_another_node(mut self, delay: Delay) {
         let cluster = self.client.cluster.clone();
         let publisher = Client::new(cluster.clone(), 1, DELAYED_PUBLISHER);
         for (number, stall) in (0..).zip([300, 800, 1_400].map(Duration::from_millis)) {
-            let Some((node, running)) = cluster.serving(1) else { return };
-            let (object, frozen) =
-                (self.object("door", number), cluster.life(node % cluster.around.plan.nodes + 1));
+            let Some((node, _)) = cluster.serving(1) else { return };
+            let (object, other) = (self.object("door", number), node % cluster.around.plan.nodes + 1);
+            let frozen = cluster.life(other).filter(|_| delay == Delay::Frozen);
+            if delay == Delay::SlowLink {
+                cluster.around.front.slow_down(&name(other), &name(node), stall);
+            }
             cluster.around.front.slow_down(&session_name(1, DELAYED_PUBLISHER), &name(node), stall);
             frozen.iter().for_each(|life| life.freeze());
             publisher.send_sample(own_name(&object), Some("open"));
             join(SimulatedRuntime::sleep(stall), self.command(&object, Some("shut"))).await;
             frozen.iter().for_each(|life| life.thaw());
+            cluster.around.front.slow_down(&name(other), &name(node), Duration::ZERO);
             SimulatedRuntime::sleep(CALM).await;
+            self.rewrite_reported().await;
+            self.check().await;
+        }
+    }
+
+    /// Writes the keys again that the nodes report to be of unknown order, as an operator would.
+    async fn rewrite_reported(&mut self) {
+        let cluster = self.client.cluster.clone();
+        for node in 1..=cluster.around.plan.nodes {
             let captures = cluster.with_node(node, |node| node.process.as_ref()?.captures.clone()).flatten();
-            let reported = running.in_process(async { captures.map(|it| it.unordered()) }).await;
-            if !reported.into_iter().flatten().any(|it| it.key == own_name(&object).as_str()) {
-                self.check().await;
+            // A node names one key at a time.
+            let first = || captures.as_ref()?.unordered().pop().map(|it| it.key.replace("fleet/", STORED));
+            let mut last = None;
+            while let Some(object) =
+                life::within(cluster.life(node), first).filter(|it| Some(it) != last.as_ref())
+            {
+                self.command(&object, Some("shut")).await;
+                SimulatedRuntime::sleep(Duration::from_millis(100)).await;
+                last = Some(object);
             }
-            self.command(&object, Some("shut")).await;
         }
     }
 
@@ -210,17 +240,20 @@ impl Sampler {
     }
 
     fn publish(&mut self, object: &str, state: State) {
+        self.client.cluster.around.oracle.note(|| format!("sample of {object}: {state:?}"));
         self.client.send_sample(own_name(object), state);
         self.expected.insert(object.to_owned(), state);
     }
 
     fn publish_to_all(&mut self, state: State) {
+        self.client.cluster.around.oracle.note(|| format!("sample of all doors: {state:?}"));
         self.client.send_sample("fleet/door$*".try_into().expect("a valid key"), state);
         let doors = self.expected.iter_mut().filter(|(object, _)| object.contains("door"));
         doors.for_each(|(_, expected)| *expected = expected.and(state));
     }
 
     async fn command(&mut self, object: &str, state: State) -> bool {
+        self.client.cluster.around.oracle.note(|| format!("command on {object}: {state:?}"));
         let put = |value: &str| Action::Put { value: value.to_owned(), condition: Wanted::Nothing };
         let is_done = self
             .client

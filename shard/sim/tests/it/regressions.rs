@@ -158,10 +158,28 @@ fn a_sample_undoes_no_later_command() {
 }
 
 #[test]
-fn a_sample_that_a_command_overtakes_in_a_stalled_node_is_reported() {
-    for kind in [Raft, Mst] {
-        let plans = plans(kind, &[Kind::SlowTransfer]).map(|plan| Plan { nodes: 3, shards: 1, ..plan });
-        search(Bug::IgnoreStalls, plans, 1, Some(Scenario::SampleInAFrozenNode), &["the newest write wins"]);
+fn a_sample_that_a_command_overtakes_in_a_paused_node_or_on_a_slow_link_is_reported() {
+    for (bug, scenario) in [
+        (Bug::IgnoreStalls, Scenario::SampleInAFrozenNode),
+        (Bug::IgnoreLateTicks, Scenario::SampleOnASlowLink),
+    ] {
+        for kind in [Raft, Mst] {
+            let plans = plans(kind, &[Kind::SlowTransfer]).map(|plan| Plan { nodes: 3, shards: 1, ..plan });
+            search(bug, plans, 1, Some(scenario), &["the newest write wins"]);
+        }
+    }
+}
+
+#[test]
+fn a_divergent_replica_reports_the_samples_that_may_undo_a_command_after_a_crash_or_a_split() {
+    for kind in [Mst, Eventual] {
+        let splits = [Kind::SlowTransfer, Kind::Partition, Kind::AsymmetricPartition, Kind::Pause];
+        for faults in [&splits[..1], &splits] {
+            finds(Bug::TrustUnmarkedChanges, kind, faults, 1, "the newest write wins");
+            for plan in plans(kind, faults).take(8) {
+                assert_eq!(run_with(&plan, None, false).violation, None, "{kind:?}, seed {}", plan.seed);
+            }
+        }
     }
 }
 

@@ -72,6 +72,42 @@ async fn a_sample_that_waits_in_a_paused_node_and_undoes_a_delete_is_reported() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_is_delayed_between_two_nodes_and_undoes_a_delete_is_reported() {
+    for (kind, is_stalled) in [("raft", true), ("mst", false)] {
+        let settings = vec![collections(&format!("replication: {kind}"))];
+        let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
+        let wires = Wires::between(&mut cluster, &[Plane::Clients]);
+        block_in_place(|| cluster.restart());
+        let serving = cluster.await_serving("fleet");
+        let (other, way) = (&cluster[(serving + 1) % 3], wires.way(((serving + 1) % 3, serving)));
+        let serving = &cluster[serving];
+        let (robot, operator) = (session(other.endpoint()).await, session(serving.endpoint()).await);
+        let delete = || ask(&operator, "odgm/@cmd/fleet/*/door?op=delete", None);
+        await_capture(&robot, "fleet").await;
+        // If a busy machine extends the stall beyond a lease, the samples are lost.
+        eventually("the delete is undone", async || {
+            if is_stalled {
+                way.block()
+            } else {
+                way.delay(Duration::from_millis(900))
+            }
+            // A shorter delay is usual.
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            put(&robot, "fleet/door", "open").await;
+            put(&robot, "fleet/light", "on").await;
+            delete().await;
+            if is_stalled {
+                way.restore();
+            }
+            await_capture(&robot, "fleet").await;
+            !ask(&operator, "fleet/door", None).await.samples.is_empty()
+        })
+        .await;
+        eventually("only that key is reported", async || reports(serving, "fleet/door")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sample_whose_timestamp_precedes_the_command_that_it_undoes_is_reported() {
     let node = Node::start_with(None, &[&collections("replication: raft")]);
     let robot = session(node.endpoint()).await;
@@ -133,6 +169,25 @@ async fn a_sample_that_only_a_resuming_follower_receives_is_stored_or_reported()
         reports(&cluster[paused], "fleet/door") || cluster[serving].done(&["get", "fleet/door"]) == "newer"
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_a_divergent_replica_has_held_into_a_split_is_reported() {
+    let mut cluster =
+        Cluster::prepare(&Setup { settings: vec![collections("replication: mst")], ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster]);
+    block_in_place(|| cluster.restart());
+    let serving = cluster.await_serving("fleet");
+    let others = [1, 2].map(|next| (serving + next) % 3);
+    let robot = session(cluster[others[0]].endpoint()).await;
+    await_capture(&robot, "fleet").await;
+    put(&robot, "fleet/door", "shut").await;
+    until(&robot, "fleet/door", |answers| !answers.samples.is_empty()).await;
+    others.iter().for_each(|other| wires.way((serving, *other)).block());
+    // The others cannot know whether a command follows this sample.
+    put(&robot, "fleet/door", "open").await;
+    let is_reported = async || others.iter().any(|other| reports(&cluster[*other], "fleet/door"));
+    eventually("the key is reported", is_reported).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

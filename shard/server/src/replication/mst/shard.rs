@@ -117,6 +117,8 @@ impl<R: Runtime> MstShard<R> {
             tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
             copies: Mutex::default(),
+            is_cut_off: AtomicBool::new(false),
+            was_cut_off: AtomicBool::new(false),
             is_filled: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
@@ -380,6 +382,11 @@ impl<R: Runtime> ShardState for MstShard<R> {
         let router = &self.context.router;
         let is_leaving = router.liveness.statuses().valid().any(|(id, status)| id == node && status.leaving);
         router.sees(node) && !router.is_withdrawn(node, self.context.group) && !is_leaving
+    }
+
+    fn take_cut_off(&self) -> bool {
+        let is_cut_off = self.context.is_cut_off.load(Ordering::SeqCst);
+        self.context.was_cut_off.swap(is_cut_off, Ordering::SeqCst) || is_cut_off
     }
 
     fn report_skipped(&self, sink: SkipSink) {

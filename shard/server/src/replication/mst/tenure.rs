@@ -58,6 +58,9 @@ impl MstContext {
         tenure.witnessed.take_if(|witnessed| !witnessed.correct(&mut holders, statuses.round()));
         holders.retain(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group));
         let reachable = placement.iter().filter(|record| router.sees(record.node));
+        let is_cut_off = reachable.clone().count() < placement.len();
+        self.is_cut_off.store(is_cut_off, Ordering::SeqCst);
+        self.was_cut_off.fetch_or(is_cut_off, Ordering::SeqCst);
         let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
         let has_source = reachable.clone().map(|it| &it.node).chain(&holders).any(|it| !is_refilling(*it));
         let handicap = |node| Handicap {

@@ -1,6 +1,7 @@
 //! The samples that a replica has received but does not know to be stored. Uses no clock and no I/O.
 
 mod changes;
+mod unmarked;
 mod unmatched;
 mod wildcards;
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
+use self::unmarked::Unmarked;
 use self::unmatched::Unmatched;
 use super::overtaken::RecentCommands;
 use super::sample::{DropReason, HOLD, HeldSample};
@@ -44,6 +46,8 @@ pub(super) struct Taken {
     pub(super) arrived: Duration,
     /// Whether it may precede the last change of its key.
     pub(super) is_unordered: bool,
+    /// Whether it may precede a command on an unreachable replica, which its later stamp would replace.
+    pub(super) may_hide_command: bool,
     /// The uptime of a recent command on its key, which has overtaken it if a node has stalled.
     pub(super) command: Option<Duration>,
 }
@@ -58,6 +62,7 @@ pub(super) struct Backlog {
     /// The key that this work had reached.
     paged_key: Option<ObjectKey>,
     unmatched: Unmatched,
+    pub(super) unmarked: Unmarked,
     /// The commands that this replica has received while it served.
     pub(super) commands: RecentCommands,
     /// How many entries of a series with each fingerprint and key were merged after a pause, and matched no sample.
@@ -331,6 +336,8 @@ impl Backlog {
             // A wildcard changes no key that has no value yet.
             let fingerprint = (!sample.is_expanded()).then_some(sample.fingerprint);
             let is_unmatched = || self.unmatched.contains(&sample.key, fingerprint);
+            let is_careful = !planted(Bug::TrustUnmarkedChanges);
+            let may_be_stored = || is_careful && self.unmarked.may_cover(sample);
             // The commands of the predecessor count as if they had come at its end.
             let of_predecessor =
                 || self.serving_since.filter(|since| *since + HOLD >= arrived && is_unmatched());
@@ -340,7 +347,8 @@ impl Backlog {
                 command,
                 is_unordered: sample.is_unordered
                     || sample.sent.zip(command).is_some_and(|(sent, command)| sent <= command)
-                    || (is_inherited && is_unmatched()),
+                    || (is_inherited && (is_unmatched() || may_be_stored())),
+                may_hide_command: is_careful && self.unmarked.may_have_missed(arrived),
                 number,
                 step: sample.step(),
                 is_expanded: sample.is_expanded(),

@@ -136,6 +136,9 @@ impl<R: Runtime> CaptureTask<R> {
             let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
             self.note_leader(serving, term, now);
+            if self.handler.state.take_cut_off() && !(is_serving && was_serving) {
+                self.inbox.lock().backlog.unmarked.cut_off = Some(now);
+            }
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
             if is_sweep {
                 next_sweep = now + SWEEP_INTERVAL;
@@ -413,7 +416,11 @@ impl<R: Runtime> CaptureTask<R> {
         R::blocking(move || {
             let view = state.view();
             // The repetition of a guess is no better than the guess.
-            doubts.retain(|(_, sample, _)| inbox.unordered.contains(sample.key()) || differs(&view, sample));
+            doubts.retain(|(_, sample, doubt)| {
+                *doubt == Doubt::BlindGuess
+                    || inbox.unordered.contains(sample.key())
+                    || differs(&view, sample)
+            });
             doubts.into_iter().map(|(number, sample, doubt)| (number, sample.key().clone(), doubt)).collect()
         })
         .await

@@ -45,6 +45,8 @@ pub(super) struct Suspect {
 pub(super) enum Doubt {
     /// Its order is unknown.
     Guess,
+    /// Likewise, and the newer value would be on another replica, so the stored one proves nothing.
+    BlindGuess,
     /// Its order is unknown if a node turns out to have stalled.
     Suspect(Suspect),
 }
@@ -62,11 +64,13 @@ struct Keys {
 impl Keys {
     fn insert(&mut self, key: ObjectKey, doubt: Doubt, now: Duration) {
         match doubt {
-            Doubt::Guess if self.guessed.len() < MAX_KEYS => _ = self.guessed.insert(key, now),
+            Doubt::Guess | Doubt::BlindGuess if self.guessed.len() < MAX_KEYS => {
+                _ = self.guessed.insert(key, now)
+            }
             Doubt::Suspect(suspect) if self.suspects.len() < MAX_SUSPECTS => {
                 _ = self.suspects.insert(key, suspect)
             }
-            Doubt::Guess | Doubt::Suspect(_) => {}
+            Doubt::Guess | Doubt::BlindGuess | Doubt::Suspect(_) => {}
         }
     }
 }
@@ -118,6 +122,7 @@ impl Unordered {
 /// Returns the samples of a round that are the last of their keys, if their order `is_unknown` or they follow a command.
 pub(super) fn doubts(samples: &[Taken], is_unknown: impl Fn(&Taken) -> bool) -> Vec<(Number, Step, Doubt)> {
     let doubt = |it: &Taken| match it.command {
+        _ if it.may_hide_command => Some(Doubt::BlindGuess),
         _ if is_unknown(it) => Some(Doubt::Guess),
         Some(command) if command <= it.arrived => {
             Some(Doubt::Suspect(Suspect { command, sample: it.arrived }))

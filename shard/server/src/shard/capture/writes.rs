@@ -174,6 +174,7 @@ impl<R: Runtime> RequestHandler<R> {
                             dropped: None,
                             arrived: R::uptime(),
                             is_unordered: false,
+                            may_hide_command: false,
                             command: None,
                         }),
                     }

@@ -21,7 +21,7 @@ use crate::shard::capture::wildcard::Wildcard;
 use crate::state::Origin;
 
 /// How long a change waits for its sample.
-const EARLY: Duration = Duration::from_secs(5);
+pub(super) const EARLY: Duration = Duration::from_secs(5);
 /// Maximum number of fingerprints that the keys remember.
 const MAX_EARLY: usize = 1 << 16;
 /// The sample of an entry is searched among this many of the oldest of its key, and as many on each side of its time.
@@ -60,6 +60,10 @@ impl Backlog {
                 state.release_expanded(&mut self.samples, |it| Some(it.fingerprint) == change.fingerprint);
             }
             return;
+        }
+        let is_unmarked = change.origin == Origin::Command && change.may_follow_sample;
+        if let Some(fingerprint) = change.fingerprint.filter(|_| is_unmarked) {
+            self.unmarked.insert(&change.key, fingerprint, now);
         }
         let (first_wildcard, may_be_wildcard) = (self.first_wildcard(), change.origin != Origin::Sample);
         let state = self.keys.entry(change.key.clone()).or_default();
@@ -114,7 +118,7 @@ impl Backlog {
             state.early.clear();
             self.unmatched.remove(&change.key);
         } else if change.may_follow_sample {
-            self.unmatched.insert(&change.key, change.fingerprint, now);
+            self.unmatched.insert(&change.key, change.fingerprint.filter(|_| !is_unmarked), now);
         }
         state.is_last_early = false;
         if let Some(fingerprint) = change.fingerprint.filter(|_| !has_arrived && self.early < MAX_EARLY) {
@@ -170,12 +174,14 @@ impl Backlog {
     /// Releases the puts that a delete with this time covers, which makes no change if they were never stored here. If the
     /// delete may be a held sample, later puts may have arrived before its time too, so all are left to [`Backlog::confirm`].
     pub(in crate::shard::capture) fn release_deleted(&mut self, key: &ObjectKey, time: u64, now: Duration) {
+        self.unmarked.insert(key, fingerprint(None), now);
         let held = |state: &KeyState| {
             Vec::from_iter(state.held.iter().filter_map(|it| Some((*it, self.samples.get(*it)?))))
         };
         if self.keys.get(key).is_some_and(|state| held(state).iter().any(|(_, it)| it.value.is_none())) {
             return;
         }
+        self.unmatched.insert(key, None, now);
         let covered = concerned(&self.keys, std::slice::from_ref(key)).flat_map(held);
         let covered =
             covered.filter(|(number, it)| it.arrival.wall < time && self.samples.due(*number).is_some());

@@ -391,3 +391,74 @@ fn a_sample_is_ordered_after_a_change_that_was_matched_or_has_another_value() {
         assert_eq!(Vec::from_iter(taken.iter().map(|it| it.is_unordered)), [is_unordered], "{changed}");
     }
 }
+
+#[test]
+fn a_sample_that_is_left_over_at_a_failover_is_in_doubt_if_a_command_may_have_replaced_it() {
+    use Event::{Change, CutOff, Sample};
+    enum Event {
+        Sample(&'static str),
+        Change(&'static str),
+        CutOff,
+    }
+    let capture = Capture::new(&CaptureSpec::new("fleet/**")).unwrap();
+    let (key, budget) = (capture.stored_key("fleet/door").unwrap(), Budget::new(8));
+    // The events with their milliseconds, and whether the last sample is in doubt when it is written at 10 s.
+    for (row, (events, expected)) in (0..).zip([
+        (vec![(9_000, Sample("1")), (9_001, Change("1")), (9_002, Sample("2"))], false),
+        (vec![(1_000, Sample("a")), (1_001, Change("a")), (9_000, Sample("a"))], false),
+        // One change stands for all three samples, and a command has the value of the second.
+        (
+            vec![
+                (9_000, Sample("a")),
+                (9_001, Sample("b")),
+                (9_002, Sample("a")),
+                (9_003, Change("a")),
+                (9_004, Change("b")),
+            ],
+            true,
+        ),
+        // The changes of a late sample and of a command are taken for those of earlier samples.
+        (
+            vec![
+                (8_000, Sample("a")),
+                (8_001, Sample("b")),
+                (9_000, Change("a")),
+                (9_001, Change("b")),
+                (9_100, Sample("a")),
+            ],
+            true,
+        ),
+        // The sample has not reached the serving replica before the command.
+        (vec![(2_000, Change("b")), (9_000, Sample("a"))], true),
+        (vec![(9_998, Sample("1")), (9_999, CutOff)], true),
+        (vec![(8_000, CutOff), (9_000, Sample("1"))], false),
+    ]) {
+        let mut backlog = Backlog::default();
+        for (time, event) in events {
+            let arrival = Arrival { uptime: Duration::from_millis(time), wall: time };
+            match event {
+                Sample(text) => {
+                    let sample = HeldSample::new(&capture, key.clone(), Some(value(text)), arrival);
+                    backlog.add(HeldSample { reservation: budget.reserve(1), ..sample });
+                }
+                Change(text) => {
+                    let change = AppliedChange {
+                        key: key.clone(),
+                        fingerprint: Some(fingerprint(Some(&value(text)))),
+                        origin: Origin::Command,
+                        is_delete: false,
+                        time,
+                        committed_by: None,
+                        may_follow_sample: true,
+                    };
+                    backlog.confirm(change, arrival.uptime);
+                }
+                CutOff => backlog.unmarked.cut_off = Some(arrival.uptime),
+            }
+        }
+        let now = Duration::from_secs(10);
+        let written = backlog.take_due(now, now, |_| true);
+        let is_in_doubt = written.last().map(|sample| sample.is_unordered || sample.may_hide_command);
+        assert_eq!(is_in_doubt, Some(expected), "row {row}");
+    }
+}

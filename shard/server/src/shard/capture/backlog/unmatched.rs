@@ -1,5 +1,5 @@
 //! The keys whose last change does not belong to a sample that this replica has received. A sample that it holds for
-//! such a key may only have arrived late, if it equals one of those changes or a command made one of them.
+//! such a key may only have arrived late, if it equals one of those changes or a command may have made one.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -27,7 +27,7 @@ struct Period {
 }
 
 impl Unmatched {
-    /// The change of a command has no fingerprint.
+    /// A change that a command may have made has no fingerprint.
     pub(super) fn insert(&mut self, key: &ObjectKey, fingerprint: Option<u64>, now: Duration) {
         self.advance(now);
         let current = &mut self.periods[0];
@@ -61,7 +61,7 @@ impl Unmatched {
     }
 }
 
-fn hash(key: &ObjectKey) -> u64 {
+pub(super) fn hash(key: &ObjectKey) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
