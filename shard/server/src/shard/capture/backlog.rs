@@ -34,7 +34,7 @@ const URGENT: Duration = Duration::from_nanos(1);
 pub(super) type Number = u64;
 
 /// A sample in flight.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Taken {
     pub(super) number: Number,
     pub(super) step: Step,

@@ -408,20 +408,27 @@ impl<R: Runtime> CaptureTask<R> {
     /// Returns the samples that decide the values of their keys, although they may precede the stored ones.
     async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey, Doubt)> {
         let state = self.handler.state.clone();
-        let mut doubts = doubts(samples, |it| it.is_unordered || state.is_stale(it.arrived));
+        let mut doubts =
+            doubts(samples, |it| it.is_unordered || it.may_hide_command || state.is_stale(it.arrived));
         if doubts.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
             return Vec::new();
         }
         let inbox = self.inbox.clone();
+        let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
         R::blocking(move || {
             let view = state.view();
-            // The repetition of a guess is no better than the guess.
-            doubts.retain(|(_, sample, doubt)| {
-                *doubt == Doubt::BlindGuess
-                    || inbox.unordered.contains(sample.key())
-                    || differs(&view, sample)
+            doubts.retain(|(sample, _)| {
+                // An equal value can hide a command that is unknown here, or that another replica has undone already.
+                sample.may_hide_command
+                    || (is_divergent && sample.command.is_some())
+                    // The repetition of a guess is no better than the guess.
+                    || inbox.unordered.contains(sample.step.key())
+                    || differs(&view, &sample.step)
             });
-            doubts.into_iter().map(|(number, sample, doubt)| (number, sample.key().clone(), doubt)).collect()
+            doubts
+                .into_iter()
+                .map(|(sample, doubt)| (sample.number, sample.step.key().clone(), doubt))
+                .collect()
         })
         .await
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_storage::unpoisoned::Unpoisoned;
 
-use super::backlog::{Number, Taken};
+use super::backlog::Taken;
 use crate::state::{Change, ObjectView, Step};
 
 /// How long a key may wait for its next change before it is reported.
@@ -45,8 +45,6 @@ pub(super) struct Suspect {
 pub(super) enum Doubt {
     /// Its order is unknown.
     Guess,
-    /// Likewise, and the newer value would be on another replica, so the stored one proves nothing.
-    BlindGuess,
     /// Its order is unknown if a node turns out to have stalled.
     Suspect(Suspect),
 }
@@ -64,13 +62,11 @@ struct Keys {
 impl Keys {
     fn insert(&mut self, key: ObjectKey, doubt: Doubt, now: Duration) {
         match doubt {
-            Doubt::Guess | Doubt::BlindGuess if self.guessed.len() < MAX_KEYS => {
-                _ = self.guessed.insert(key, now)
-            }
+            Doubt::Guess if self.guessed.len() < MAX_KEYS => _ = self.guessed.insert(key, now),
             Doubt::Suspect(suspect) if self.suspects.len() < MAX_SUSPECTS => {
                 _ = self.suspects.insert(key, suspect)
             }
-            Doubt::Guess | Doubt::BlindGuess | Doubt::Suspect(_) => {}
+            Doubt::Guess | Doubt::Suspect(_) => {}
         }
     }
 }
@@ -120,9 +116,8 @@ impl Unordered {
 }
 
 /// Returns the samples of a round that are the last of their keys, if their order `is_unknown` or they follow a command.
-pub(super) fn doubts(samples: &[Taken], is_unknown: impl Fn(&Taken) -> bool) -> Vec<(Number, Step, Doubt)> {
+pub(super) fn doubts(samples: &[Taken], is_unknown: impl Fn(&Taken) -> bool) -> Vec<(Taken, Doubt)> {
     let doubt = |it: &Taken| match it.command {
-        _ if it.may_hide_command => Some(Doubt::BlindGuess),
         _ if is_unknown(it) => Some(Doubt::Guess),
         Some(command) if command <= it.arrived => {
             Some(Doubt::Suspect(Suspect { command, sample: it.arrived }))
@@ -133,7 +128,7 @@ pub(super) fn doubts(samples: &[Taken], is_unknown: impl Fn(&Taken) -> bool) -> 
         return Vec::new();
     }
     let last = BTreeMap::from_iter(samples.iter().map(|sample| (sample.step.key(), sample)));
-    last.into_values().filter_map(|it| doubt(it).map(|doubt| (it.number, it.step.clone(), doubt))).collect()
+    last.into_values().filter_map(|it| doubt(it).map(|doubt| (it.clone(), doubt))).collect()
 }
 
 /// Returns whether a sample would replace the stored state by another. Blocks on disk I/O.
