@@ -38,7 +38,7 @@ STORAGE = {"log": {"cache_bytes": "8MiB"}, "data": {"cache_bytes": "8MiB", "writ
 PADDING = os.urandom(2048).hex()
 COLLECTIONS = [
     {"name": "things", "partitions": 4, "events": EVENTS},
-    {"name": "twins", "partitions": 1, "replication": "mst", "events": EVENTS},
+    {"name": "twins", "partitions": 1, "replication": "mst", "events": EVENTS, "capture": [{"keys": "door/*"}]},
     {"name": "jobs", "partitions": 1, "events": EVENTS},
     {"name": "levels", "partitions": 1, "events": EVENTS, "capture": [{"keys": "tank/*", "series": "2m"}]},
 ]
@@ -65,6 +65,7 @@ class Load:
         self.grid.collection("things").put_many({f"session{number}-{key}": "online" for key in range(8)}, ttl=30)
         self.grid.collection("twins").put(f"twin{number % 100}", {"seen": number, "notes": PADDING})
         self.grid.session.put(f"tank/{number % 20}", f"{number} {PADDING}")
+        self.grid.session.put(f"door/{number % 20}", random.choice(["open", "shut"]))
 
     def work(self, number: int) -> None:
         jobs = self.grid.collection("jobs")
