@@ -19,6 +19,8 @@ use crate::state::{ObjectView, Origin, Step};
 
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
+/// How long a change waits for its sample.
+pub(super) const EARLY: Duration = Duration::from_secs(5);
 
 /// How long a divergent replica holds its samples once it accepts writes again after a pause. It reconnects meanwhile,
 /// and merges what the others have written.

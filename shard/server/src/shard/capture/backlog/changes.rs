@@ -16,12 +16,10 @@ use odgm_shard_protocol::object::ObjectKey;
 use super::{Backlog, KeyState, MAX_THINNED, Number, Samples, concerned};
 use crate::ntp::ntp64_ms;
 use crate::runtime::ntp64;
-use crate::shard::capture::sample::{AppliedChange, CLOCK_SKEW, HeldSample, fingerprint};
+use crate::shard::capture::sample::{AppliedChange, CLOCK_SKEW, EARLY, HeldSample, fingerprint};
 use crate::shard::capture::wildcard::Wildcard;
 use crate::state::Origin;
 
-/// How long a change waits for its sample.
-pub(super) const EARLY: Duration = Duration::from_secs(5);
 /// Maximum number of fingerprints that the keys remember.
 const MAX_EARLY: usize = 1 << 16;
 /// The sample of an entry is searched among this many of the oldest of its key, and as many on each side of its time.

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
-use super::changes::EARLY;
 use super::unmatched::hash;
-use crate::shard::capture::sample::{HOLD, HeldSample};
+use crate::shard::capture::sample::{EARLY, HOLD, HeldSample};
 
 /// Maximum number of keys. Beyond it, a change counts for all keys and values.
 const MAX_KEYS: usize = 1 << 17;
