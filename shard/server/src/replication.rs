@@ -195,10 +195,10 @@ pub trait ShardState: Send + Sync + Debug {
         false
     }
 
-    /// Returns whether a replica that writes without the others has been unreachable at any time since the last call,
-    /// so that this one may have missed its writes.
-    fn take_cut_off(&self) -> bool {
-        false
+    /// Returns the last uptime at which a replica that writes without the others was unreachable, so that this one may
+    /// have missed its writes.
+    fn last_cut_off(&self) -> Option<Duration> {
+        None
     }
 
     /// Sets the receiver of the writes that this replica skips. Only one that writes without the others skips any.

@@ -126,6 +126,8 @@ bugs! {
     IgnoreLateTicks = "ignore-late-ticks",
     /// A divergent replica takes a sample for new whenever it has matched no change with it.
     TrustUnmarkedChanges = "trust-unmarked-changes",
+    /// A divergent replica that serves while it is cut off does not report the samples that it stamps late.
+    TrustLateStamps = "trust-late-stamps",
     /// A captured sample is taken for an earlier command with the same value.
     SampleMatchesCommand = "sample-matches-command",
     /// A replica orders captured samples and the changes of its leader by its own wall clock.

@@ -122,7 +122,7 @@ pub(crate) fn unordered(all: &[UnorderedKeys]) -> impl Iterator<Item = Problem> 
         let more = more(*keys);
         Problem::warning(
             format!("collection {collection} may have an outdated value: the order of a captured sample of {key:?}{more} is unknown"),
-            "Check the value, and write it again if it is wrong. Otherwise this warning ends after ten minutes.",
+            "Check the value, and write it again if it is wrong. Otherwise this warning ends after ten minutes with all nodes up.",
         )
     })
 }

@@ -2,6 +2,8 @@
 //! restart, and accepts writes again once space is freed. A replica with less free space than the others then
 //! catches up. Requires permission to mount an in-memory file system.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -49,10 +51,11 @@ impl SmallDisk {
         &self.0
     }
 
-    /// Leaves too little space for values.
+    /// Leaves too little space for values. A further call takes what the node has freed since.
     fn fill(&self) {
         let free = rustix::fs::statvfs(&self.0).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
-        std::fs::write(self.0.join("filler"), vec![1; free as usize - (14 << 20)]).unwrap();
+        let mut filler = File::options().create(true).append(true).open(self.0.join("filler")).unwrap();
+        filler.write_all(&vec![1; free.saturating_sub(14 << 20) as usize]).unwrap();
     }
 
     fn free(&self) {
@@ -331,6 +334,13 @@ async fn a_series_has_each_sample_once_after_its_partition_has_moved_between_low
     let await_serving = |node: usize| {
         until("the partition moves", || nodes[node].served("default") > nodes[1 - node].served("default"));
     };
+    // A node on a low disk removes its garbage, and would then store samples again.
+    let await_skipped = |node: usize, samples: u64| {
+        until("a replica skips samples", || {
+            disks[node].fill();
+            items(1 - node) > items(node) + samples
+        });
+    };
     let (publisher, stop) = (session(nodes[first].endpoint()).await, Arc::new(AtomicBool::new(false)));
     let publishing = tokio::spawn({
         let stop = stop.clone();
@@ -346,16 +356,15 @@ async fn a_series_has_each_sample_once_after_its_partition_has_moved_between_low
     });
     until("samples are stored", || items(1 - first) > 0);
     // The second replica has never served when it skips samples, and the first one has just done so.
-    disks[1 - first].fill();
     for next in [1 - first, first] {
-        until("a replica skips samples", || items(1 - next) > items(next) + 700);
+        await_skipped(next, 700);
         disks[1 - next].fill();
         disks[next].free();
         await_serving(next);
         until("it catches up", || items(next) >= items(1 - next));
     }
     // While the first replica is paused, the second one serves before it has the entries that it skipped.
-    until("a replica skips samples", || items(first) > items(1 - first) + 300);
+    await_skipped(1 - first, 300);
     stop.store(true, Ordering::Relaxed);
     let (published, _publisher) = publishing.await.unwrap();
     nodes[first].freeze();

@@ -173,10 +173,13 @@ fn a_sample_that_a_command_overtakes_in_a_paused_node_or_on_a_slow_link_is_repor
 #[test]
 fn a_divergent_replica_reports_the_samples_that_may_undo_a_command_after_a_crash_or_a_split() {
     for kind in [Mst, Eventual] {
-        // A pause during a split can still go unreported (docs/reference/known-issues.md).
-        let splits = [Kind::SlowTransfer, Kind::Partition, Kind::AsymmetricPartition];
-        for (faults, hint) in [(&splits[..1], 8), (&splits[..], 4)] {
-            finds(Bug::TrustUnmarkedChanges, kind, faults, hint, "the newest write wins");
+        let all = [Kind::SlowTransfer, Kind::Partition, Kind::AsymmetricPartition, Kind::Pause];
+        for (bug, faults, hint) in [
+            (Bug::TrustUnmarkedChanges, &all[..1], 8),
+            (Bug::TrustUnmarkedChanges, &all[..3], 4),
+            (Bug::TrustLateStamps, &all[..], 7),
+        ] {
+            finds(bug, kind, faults, hint, "the newest write wins");
             for plan in plans(kind, faults).take(8) {
                 assert_eq!(run_with(&plan, None, false).violation, None, "{kind:?}, seed {}", plan.seed);
             }

@@ -191,6 +191,41 @@ async fn a_sample_that_a_divergent_replica_has_held_into_a_split_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_every_delays_in_a_split_is_reported_once_it_has_undone_a_command() {
+    let spec = "{name: fleet, partitions: 1, replication: mst, capture: [{keys: fleet/**, every: 5s}]}";
+    let mut cluster =
+        Cluster::prepare(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
+    block_in_place(|| cluster.restart());
+    let index = cluster.await_serving("fleet");
+    let (alone, others) = (&cluster[index], [1, 2].map(|next| &cluster[(index + next) % 3]));
+    let robot = session(alone.endpoint()).await;
+    await_capture(&robot, "fleet").await;
+    wires.cut_off(&[index]);
+    let successor = || others.into_iter().find(|other| other.served("fleet") == 1);
+    eventually("both sides serve", async || successor().is_some() && alone.served("fleet") == 1).await;
+    let successor = successor().unwrap();
+    // On a busy machine, the command can come after the end of the interval.
+    eventually("the command precedes the delayed sample", async || {
+        alone.done(&["put", "fleet/door", "shut"]);
+        for value in ["ajar", "open"] {
+            put(&robot, "fleet/door", value).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        successor.done(&["put", "fleet/door", "locked"]);
+        alone.done(&["get", "fleet/door"]) != "open"
+    })
+    .await;
+    eventually("the sample is stored", async || alone.done(&["get", "fleet/door"]) == "open").await;
+
+    wires.restore();
+    eventually("the command is undone", async || successor.done(&["get", "fleet/door"]) == "open").await;
+    eventually("the key is reported", async || reports(alone, "fleet/door")).await;
+    successor.done(&["put", "fleet/door", "locked"]);
+    eventually("the warning ends", async || !reports(alone, "fleet/door")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_value_does_not_return_from_a_cache_without_a_history() {
     let mut node = Node::start_with(None, &[&collections("events: {enabled: false}")]);
     let link = TcpProxy::to(node.endpoint());

@@ -56,9 +56,9 @@ pub(super) struct MstContext {
     pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
     pub(super) tenure: Mutex<Tenure>,
-    /// Whether another replica is unreachable, and whether one has been since that was last asked.
-    pub(super) is_cut_off: AtomicBool,
-    pub(super) was_cut_off: AtomicBool,
+    /// The uptime until which another replica was unreachable, or the maximum while one is.
+    pub(super) cut_off_until: Mutex<Option<Duration>>,
+    pub(super) uptime: fn() -> Duration,
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,
     pub(super) copies: Mutex<Copies>,

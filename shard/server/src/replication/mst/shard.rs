@@ -117,8 +117,8 @@ impl<R: Runtime> MstShard<R> {
             tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
             copies: Mutex::default(),
-            is_cut_off: AtomicBool::new(false),
-            was_cut_off: AtomicBool::new(false),
+            cut_off_until: Mutex::default(),
+            uptime: R::uptime,
             is_filled: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
@@ -384,9 +384,8 @@ impl<R: Runtime> ShardState for MstShard<R> {
         router.sees(node) && !router.is_withdrawn(node, self.context.group) && !is_leaving
     }
 
-    fn take_cut_off(&self) -> bool {
-        let is_cut_off = self.context.is_cut_off.load(Ordering::SeqCst);
-        self.context.was_cut_off.swap(is_cut_off, Ordering::SeqCst) || is_cut_off
+    fn last_cut_off(&self) -> Option<Duration> {
+        self.context.cut_off_until.lock().unpoisoned().map(|until| until.min((self.context.uptime)()))
     }
 
     fn report_skipped(&self, sink: SkipSink) {

@@ -260,8 +260,14 @@ impl CaptureInbox {
     /// See [`Unordered::judge_suspects`].
     pub(super) fn judge_suspects(&self, now: Duration) {
         let liveness = self.liveness.as_ref().filter(|_| !planted(Bug::IgnoreStalls));
-        self.unordered
-            .judge_suspects(now, |it| liveness.is_some_and(|all| all.may_reorder(it.command, it.sample)));
+        self.unordered.judge_suspects(now, self.last_cut_off(), |command, sample| {
+            liveness.is_some_and(|all| all.may_reorder(command, sample))
+        });
+    }
+
+    /// See [`ShardState::last_cut_off`].
+    pub(super) fn last_cut_off(&self) -> Option<Duration> {
+        self.state()?.last_cut_off()
     }
 
     pub(super) fn note_delete(&self, names: &KeyExpr<'static>) {

@@ -125,7 +125,7 @@ impl CaptureRouter {
     pub fn unordered(&self) -> Vec<UnorderedKeys> {
         let (mut all, now) = (BTreeMap::new(), (self.now)().uptime);
         for inbox in self.inboxes.lock().unpoisoned().values().filter(|inbox| inbox.is_capturing()) {
-            let Some((key, keys)) = inbox.unordered.first(now) else { continue };
+            let Some((key, keys)) = inbox.unordered.first(now, inbox.last_cut_off()) else { continue };
             let key = inbox.capture_of(&key).map_or_else(|| key.to_string(), |(_, name)| name.to_string());
             let first = UnorderedKeys { collection: inbox.collection.clone(), key, keys: 0 };
             all.entry(inbox.collection.clone()).or_insert(first).keys += keys;

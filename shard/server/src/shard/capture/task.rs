@@ -21,8 +21,9 @@ use super::earlier::unserved;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, RESUMING, last_changes};
-use super::unordered::{Doubt, differs, doubts};
+use super::unordered::{Doubt, differs, doubts, late_stamp};
 use crate::cluster::capture::Capture;
+use crate::planted::{Bug, planted};
 use crate::replication::{MaintainedBy, Role, ShardStatus};
 use crate::runtime::Runtime;
 use crate::shard::budget::mode_changed;
@@ -136,8 +137,8 @@ impl<R: Runtime> CaptureTask<R> {
             let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
             self.note_leader(serving, term, now);
-            if self.handler.state.take_cut_off() && !(is_serving && was_serving) {
-                self.inbox.lock().backlog.unmarked.cut_off = Some(now);
+            if !(is_serving && was_serving) {
+                self.inbox.lock().backlog.unmarked.cut_off = self.handler.state.last_cut_off();
             }
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
             if is_sweep {
@@ -408,18 +409,21 @@ impl<R: Runtime> CaptureTask<R> {
     /// Returns the samples that decide the values of their keys, although they may precede the stored ones.
     async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey, Doubt)> {
         let state = self.handler.state.clone();
-        let mut doubts =
-            doubts(samples, |it| it.is_unordered || it.may_hide_command || state.is_stale(it.arrived));
+        let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
+        let stamped = (is_divergent && !planted(Bug::TrustLateStamps)).then(R::uptime);
+        let mut doubts = doubts(samples, stamped, |it| {
+            it.is_unordered || it.may_hide_command || state.is_stale(it.arrived)
+        });
         if doubts.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
             return Vec::new();
         }
         let inbox = self.inbox.clone();
-        let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
         R::blocking(move || {
             let view = state.view();
             doubts.retain(|(sample, _)| {
                 // An equal value can hide a command that is unknown here, or that another replica has undone already.
                 sample.may_hide_command
+                    || late_stamp(sample, stamped).is_some()
                     || (is_divergent && sample.command.is_some())
                     // The repetition of a guess is no better than the guess.
                     || inbox.unordered.contains(sample.step.key())
