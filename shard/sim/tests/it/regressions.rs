@@ -188,6 +188,14 @@ fn a_divergent_replica_reports_the_samples_that_may_undo_a_command_after_a_crash
 }
 
 #[test]
+fn a_divergent_replica_reports_a_late_stamp_if_it_follows_or_has_just_rejoined() {
+    for (kind, hint) in [(Eventual, 63), (Mst, 87)] {
+        let faults = [Kind::SlowTransfer, Kind::Pause, Kind::Loss];
+        finds(Bug::TrustLateStamps, kind, &faults, hint, "the newest write wins");
+    }
+}
+
+#[test]
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
     finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 3, "the newest write wins");
 }

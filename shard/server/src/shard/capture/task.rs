@@ -411,8 +411,13 @@ impl<R: Runtime> CaptureTask<R> {
         let state = self.handler.state.clone();
         let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
         let stamped = (is_divergent && !planted(Bug::TrustLateStamps)).then(R::uptime);
+        // A follower takes a sample for missed, although its change and a later command may only be on their way.
+        let is_following = self.inbox.role() != Role::Serving;
         let mut doubts = doubts(samples, stamped, |it| {
-            it.is_unordered || it.may_hide_command || state.is_stale(it.arrived)
+            it.is_unordered
+                || it.may_hide_command
+                || state.is_stale(it.arrived)
+                || (is_following && late_stamp(it, stamped).is_some())
         });
         if doubts.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
             return Vec::new();

@@ -19,6 +19,8 @@ const GRACE: Duration = Duration::from_secs(3);
 const REPORTED: Duration = Duration::from_secs(600);
 /// Maximum number of keys that a replica remembers.
 const MAX_KEYS: usize = 1 << 14;
+/// How long a replica that is reachable again may still be serving, because it has not noticed that yet.
+const REJOINING: Duration = Duration::from_secs(3);
 /// A sample that has waited for less counts as written when it arrived.
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
 
@@ -98,7 +100,7 @@ impl Unordered {
     }
 
     /// Turns a suspect into a guess if a stall `may_reorder` its command and its sample, or if it has a late stamp and a
-    /// replica was `cut_off` after its arrival. Forgets the others once every stall and split of their time must be known.
+    /// replica was `cut_off` around or after its arrival. Forgets the others once every stall and split of their time must be known.
     pub(super) fn judge_suspects(
         &self,
         now: Duration,
@@ -107,7 +109,7 @@ impl Unordered {
     ) {
         let is_guess = |it: &Suspect| {
             it.command.is_some_and(|command| may_reorder(command, it.sample))
-                || (it.stamped.is_some() && cut_off >= Some(it.sample))
+                || (it.stamped.is_some() && cut_off.is_some_and(|until| until + REJOINING >= it.sample))
         };
         let keys = &mut *self.0.lock().unpoisoned();
         for (key, suspect) in Vec::from_iter(keys.suspects.extract_if(.., |_, it| is_guess(it))) {
@@ -188,11 +190,11 @@ mod tests {
     }
 
     #[test]
-    fn a_late_stamp_is_reported_only_if_a_replica_was_unreachable_after_the_sample_arrived() {
+    fn a_late_stamp_is_reported_only_if_a_replica_was_unreachable_while_the_sample_waited() {
         let at = Duration::from_secs;
         let suspect = Doubt::Suspect(Suspect { command: None, sample: at(10), stamped: Some(at(70)) });
         // A split that has just begun is noticed only after the sample was written.
-        for (cut_off, is_reported) in [(9, false), (11, true), (72, true), (74, false)] {
+        for (cut_off, is_reported) in [(6, false), (8, true), (11, true), (72, true), (74, false)] {
             let unordered = Unordered::default();
             unordered.insert("door".parse().unwrap(), suspect, at(70));
             for now in 70..80 {
