@@ -207,7 +207,6 @@ impl Sampler {
         let cluster = self.client.cluster.clone();
         for node in 1..=cluster.around.plan.nodes {
             let captures = cluster.with_node(node, |node| node.process.as_ref()?.captures.clone()).flatten();
-            // A node names one key at a time.
             let first = || captures.as_ref()?.unordered().pop().map(|it| it.key.replace("fleet/", STORED));
             let mut last = None;
             while let Some(object) =

@@ -148,12 +148,16 @@ async fn show_status(client: &GridClient, format: Format, status: ClusterStatus)
     // The overview is that of the nearest node, and the availability that of the best connected one.
     let overview = health::overview(client).await;
     let is_known = overview.is_some() && status.health.is_some();
-    let reported = overview.unwrap_or_default().nodes.into_iter().flat_map(|node| node.problems);
+    let Overview { nodes, unordered_keys, .. } = overview.unwrap_or_default();
+    let reported = nodes.into_iter().flat_map(|node| node.problems);
     let problems = status.health.clone().unwrap_or_default().diagnose(reported);
     if format == Format::Json {
         let mut shown = json!(status);
         shown["state"] = json!(status.health.map(|_| Problem::state(&problems)));
         shown["problems"] = json!(problems);
+        if !unordered_keys.is_empty() {
+            shown["unordered_keys"] = json!(unordered_keys);
+        }
         output::line(shown.to_string())?;
         return Ok(is_known && problems.is_empty());
     }

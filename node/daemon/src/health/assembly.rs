@@ -39,6 +39,7 @@ pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Ov
         cluster: ClusterName { id: view.node.cluster, name: config.name.clone(), root: config.root.clone() },
         state: Problem::state(&problems).to_owned(),
         problems,
+        unordered_keys: view.reports.values().flat_map(|it| it.unordered_keys.iter().cloned()).collect(),
         tolerated_failures: view.availability.tolerated_failures,
         nodes: nodes(&view),
         collections: collections::describe(&view),

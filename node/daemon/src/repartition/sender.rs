@@ -62,6 +62,8 @@ impl Sender {
         let partitioner = self.running.object.partitioner();
         let formats = common_formats(&self.repartitions.member.records());
         let inbox = self.running.inbox.clone();
+        // The new partitions have not received the samples that were delayed before they existed.
+        inbox.flush_all().await;
         let mut source = blocking(move || {
             let source = Source::new(state, tracker, &old, partitions, rand::random());
             // The new partitions receive samples before the copy starts. They would store one whose key was deleted

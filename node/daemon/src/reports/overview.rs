@@ -4,7 +4,7 @@
 
 #![allow(missing_docs, reason = "most fields are described by their names in JSON")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use odgm_shard_server::cluster::NodeRecord;
 use odgm_shard_server::cluster::records::BackupRecord;
@@ -24,6 +24,9 @@ pub struct Overview {
     /// See [`Problem::state`].
     pub state: String,
     pub problems: Vec<Problem>,
+    /// The captured keys whose values may be outdated: up to 1,000 from each node.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unordered_keys: BTreeSet<String>,
     pub tolerated_failures: Option<usize>,
     pub nodes: Vec<NodeOverview>,
     pub collections: Vec<CollectionOverview>,

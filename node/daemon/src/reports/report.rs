@@ -41,6 +41,8 @@ pub(crate) struct NodeReport {
     pub(crate) resources: Resources,
     /// The problems that only this node knows of.
     pub(crate) problems: Vec<Problem>,
+    /// The own names of the captured keys that these problems count.
+    pub(crate) unordered_keys: Vec<String>,
     pub(crate) replicas: Vec<ReplicaState>,
     /// The requests of the last intervals, newest first.
     pub(crate) traffic: Vec<Interval>,

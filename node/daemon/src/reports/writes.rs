@@ -83,7 +83,7 @@ impl Writes {
 pub(crate) fn problems<'a>(
     collections: impl Iterator<Item = (&'a CollectionName, &'a Writes)>,
 ) -> Vec<Problem> {
-    let mut all = collections.flat_map(|(name, writes)| {
+    let all = collections.flat_map(|(name, writes)| {
         // A standby gets its samples from the mirror.
         let dropped = writes.dropped.keys().filter(|reason| *reason != "standby");
         let refused = writes.refused.keys().map(|reason| ("refused writes", reason));
@@ -94,37 +94,51 @@ pub(crate) fn problems<'a>(
             },
         )
     });
+    bounded(
+        all,
+        "further writes were refused or dropped",
+        "The Applications view of the console lists all of them.",
+    )
+}
+
+/// Returns the first problems, and one that stands for the rest.
+fn bounded(mut all: impl Iterator<Item = Problem>, rest: &str, remedy: &str) -> Vec<Problem> {
     let mut problems: Vec<_> = all.by_ref().take(MAX_PROBLEMS).collect();
-    problems.extend(all.next().map(|_| {
-        Problem::warning(
-            "further writes were refused or dropped".into(),
-            "The Applications view of the console lists all of them.",
-        )
-    }));
+    problems.extend(all.next().map(|_| Problem::warning(rest.into(), remedy)));
     problems
 }
 
 /// Returns the problems of keys that have no current value. Each lasts until its keys are written or deleted.
-pub(crate) fn withdrawals(all: &[Withdrawal]) -> impl Iterator<Item = Problem> {
-    all.iter().take(MAX_PROBLEMS).map(|Withdrawal { collection, key, reason, keys, .. }| {
+pub(crate) fn withdrawals(all: &[Withdrawal]) -> Vec<Problem> {
+    let problems = all.iter().map(|Withdrawal { collection, key, reason, keys, .. }| {
         let (cause, remedy) = explain(reason);
         let more = more(*keys);
         let message = format!(
             "collection {collection} has no current value for {key:?}{more}, because newer samples were dropped: {cause}"
         );
         Problem::warning(message, remedy)
-    })
+    });
+    bounded(
+        problems,
+        "further collections have keys without a current value",
+        "Correct the listed ones to see them.",
+    )
 }
 
 /// Returns the problems of keys whose value was decided by a guess.
-pub(crate) fn unordered(all: &[UnorderedKeys]) -> impl Iterator<Item = Problem> {
-    all.iter().take(MAX_PROBLEMS).map(|UnorderedKeys { collection, key, keys, .. }| {
+pub(crate) fn unordered(all: &[UnorderedKeys]) -> Vec<Problem> {
+    let problems = all.iter().map(|UnorderedKeys { collection, key, keys, .. }| {
         let more = more(*keys);
         Problem::warning(
             format!("collection {collection} may have an outdated value: the order of a captured sample of {key:?}{more} is unknown"),
-            "Check the value, and write it again if it is wrong. Otherwise this warning ends after ten minutes with all nodes up.",
+            "Check the unordered_keys of `odgm status -o json`, and write the wrong ones again. Otherwise this warning ends after ten minutes with all nodes up.",
         )
-    })
+    });
+    bounded(
+        problems,
+        "further collections may have outdated values",
+        "Check the unordered_keys of `odgm status -o json`.",
+    )
 }
 
 fn more(keys: usize) -> String {

@@ -85,6 +85,14 @@ impl Stalls {
         forwarded.is_some_and(|forwarded| forwarded <= command) || self.pauses.iter().any(has_waited)
     }
 
+    /// Returns whether a sample may have waited in a node or on a link, whenever a command came.
+    pub(super) fn may_have_delayed(&self, sample: Duration) -> bool {
+        let has_waited = |&(ended, lasted): &(Duration, Duration)| {
+            (ended.saturating_sub(lasted)..=ended + lasted.min(DRAIN)).contains(&sample)
+        };
+        self.earliest_forwarded(sample).is_some() || self.pauses.iter().any(has_waited)
+    }
+
     /// Returns how early another node may have begun to forward a sample, if a link was slow when it arrived.
     fn earliest_forwarded(&self, sample: Duration) -> Option<Duration> {
         // A blocked link stops its node from reading, and what has waited for that follows the ticks.
@@ -120,6 +128,8 @@ mod tests {
         ] {
             assert_eq!(stalls.may_reorder(ms(command), ms(sample)), expected, "{command}, {sample}");
         }
+        let is_delayed = |sample| stalls.may_have_delayed(ms(sample));
+        assert_eq!([9_399, 9_990, 10_600, 10_601].map(is_delayed), [false, true, true, false]);
         stalls.add(Stall { ended_ms: u64::MAX, lasted_ms: u64::MAX }, ms(50_000));
         assert_eq!((stalls.pauses.len(), stalls.may_reorder(ms(0), ms(1))), (1, true));
     }

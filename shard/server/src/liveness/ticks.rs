@@ -1,5 +1,5 @@
 //! Finds the [stalls](super::stalls) of this node and of its links. It ticks only while samples of captured keys may
-//! pass it and it has peers, because a single node should sleep when idle.
+//! pass it on their way to another node, or wait in it while another node serves, so that a single node sleeps when idle.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::runtime::Runtime;
 const PRIORITIES: [Priority; 2] = [Priority::Data, Priority::Background];
 
 impl Liveness {
-    /// Sets whether samples of captured keys may pass this node.
+    /// Sets whether samples of captured keys may pass this node, in a cluster of several.
     pub fn set_forwards_samples(&self, forwards: bool) {
         self.ticks.send_if_modified(|ticks| std::mem::replace(ticks, forwards) != forwards);
     }
@@ -31,12 +31,17 @@ impl Liveness {
         self.stalls.lock().unpoisoned().may_reorder(command, sample)
     }
 
+    /// See [`Stalls::may_have_delayed`](super::stalls::Stalls::may_have_delayed).
+    pub(crate) fn may_have_delayed(&self, sample: Duration) -> bool {
+        self.stalls.lock().unpoisoned().may_have_delayed(sample)
+    }
+
     /// Reports the pauses of this node in its status. Never completes.
     pub(crate) async fn report_stalls<R: Runtime>(&self) {
         loop {
             self.await_ticking().await;
             let mut last = R::uptime();
-            while self.is_ticking() {
+            while *self.ticks.borrow() {
                 R::sleep(TICK).await;
                 let now = R::uptime();
                 let new = Stall::between(std::mem::replace(&mut last, now), now);
@@ -74,6 +79,8 @@ impl Liveness {
             let mut subscription = None;
             for priority in PRIORITIES.into_iter().cycle() {
                 self.await_ticking().await;
+                // The sender lives as long as this value.
+                let _ = self.links.watch().wait_for(|peers| !peers.is_empty()).await;
                 let (this, session, key) = (Arc::downgrade(&self), session.clone(), key.clone());
                 let sample = self.tick(&key, R::uptime());
                 subscription = R::blocking_on_network(move || {
@@ -88,14 +95,9 @@ impl Liveness {
         })
     }
 
-    fn is_ticking(&self) -> bool {
-        *self.ticks.borrow() && !self.links.watch().borrow().is_empty()
-    }
-
     async fn await_ticking(&self) {
-        // Both senders live as long as this value.
+        // The sender lives as long as this value.
         let _ = self.ticks.subscribe().wait_for(|ticks| *ticks).await;
-        let _ = self.links.watch().wait_for(|peers| !peers.is_empty()).await;
     }
 
     fn process(&self) -> Process {

@@ -11,6 +11,7 @@ mod agreement;
 mod answer;
 mod context;
 mod copies;
+mod cut_off;
 mod edit;
 mod exchange;
 mod exchanger;

@@ -24,6 +24,7 @@ mod probes;
 mod publishers;
 mod reads;
 mod recovery;
+mod reports;
 mod rmw;
 mod router;
 mod sample;
@@ -37,7 +38,7 @@ mod withdrawn;
 mod writes;
 
 pub use self::inbox::CaptureInbox;
+pub use self::reports::UnorderedKeys;
 pub use self::router::{CaptureRouter, CapturingReplica};
 pub(super) use self::task::{Queries, run};
-pub use self::unordered::UnorderedKeys;
 pub use self::withdrawn::Withdrawal;

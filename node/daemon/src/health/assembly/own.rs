@@ -29,9 +29,11 @@ pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> Node
     };
     let replicas = tokio::time::timeout(READ_TIMEOUT, reading).await.ok().and_then(Result::ok);
     let (traffic, writes) = context.activity.last(intervals);
+    let view = ClusterView::of(NodeSnapshot::take(context));
     NodeReport {
         resources: resources(context),
-        problems: ClusterView::of(NodeSnapshot::take(context)).own_problems(),
+        problems: view.own_problems(),
+        unordered_keys: view.node.unordered.into_iter().flat_map(|it| it.names).collect(),
         replicas: replicas.unwrap_or_default(),
         traffic,
         writes,

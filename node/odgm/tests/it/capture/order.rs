@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually};
 use odgm_transport::tcp_proxy::TcpProxy;
+use serde_json::json;
 use tokio::task::block_in_place;
 use zenoh_ext::{AdvancedPublisherBuilderExt, CacheConfig};
 
@@ -22,6 +23,13 @@ fn start(kind: &str) -> Cluster {
 /// Returns whether a node reports exactly this key.
 fn reports(node: &Node, key: &str) -> bool {
     node.fetch("/status").contains(&format!(r#"captured sample of \"{key}\" is unknown"#))
+}
+
+/// Returns whether any node that this one reaches reports the key.
+fn is_listed(node: &Node, key: &str) -> bool {
+    let overview: serde_json::Value =
+        serde_json::from_slice(&node.run(&["status", "-o", "json"]).stdout).unwrap();
+    overview["unordered_keys"].as_array().is_some_and(|keys| keys.contains(&json!(key)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,9 +228,57 @@ async fn a_sample_that_every_delays_in_a_split_is_reported_once_it_has_undone_a_
 
     wires.restore();
     eventually("the command is undone", async || successor.done(&["get", "fleet/door"]) == "open").await;
-    eventually("the key is reported", async || reports(alone, "fleet/door")).await;
+    eventually("the key is reported", async || is_listed(successor, "fleet/door")).await;
+    block_in_place(|| successor.done(&["collection", "repartition", "fleet", "2"]));
+    assert!(is_listed(successor, "fleet/door"));
     successor.done(&["put", "fleet/door", "locked"]);
-    eventually("the warning ends", async || !reports(alone, "fleet/door")).await;
+    eventually("the warning ends", async || !is_listed(successor, "fleet/door")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_that_waits_in_a_paused_node_that_is_cut_off_is_reported() {
+    let mut cluster =
+        Cluster::prepare(&Setup { settings: vec![collections("replication: mst")], ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
+    block_in_place(|| cluster.restart());
+    let index = cluster.await_serving("fleet");
+    let (alone, robot) = (&cluster[index], session(cluster[index].endpoint()).await);
+    await_capture(&robot, "fleet").await;
+    wires.cut_off(&[index]);
+    eventually("the node is alone", async || alone.status().unwrap()["cluster"]["peers"] == json!([])).await;
+    // If a busy machine extends the pause beyond a lease, the sample is lost.
+    eventually("the sample is stored", async || {
+        alone.freeze();
+        put(&robot, "fleet/door", "open").await;
+        // A shorter pause is no stall.
+        tokio::time::sleep(Duration::from_millis(800)).await;
+        alone.thaw();
+        await_capture(&robot, "fleet").await;
+        !ask(&robot, "fleet/door", None).await.samples.is_empty()
+    })
+    .await;
+    eventually("the key is reported", async || is_listed(alone, "fleet/door")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repartition_keeps_the_samples_that_every_delays() {
+    for kind in ["raft", "mst"] {
+        let spec = format!(
+            "{{name: fleet, partitions: 1, replication: {kind}, capture: [{{keys: fleet/**, every: 1h}}]}}"
+        );
+        let node = Node::start_with(None, &[&format!("collections=[{spec}]")]);
+        let robot = session(node.endpoint()).await;
+        for value in ["first", "last"] {
+            eventually("the sample has arrived", async || {
+                put(&robot, "fleet/door", value).await;
+                !ask(&robot, "fleet/door", None).await.samples.is_empty()
+            })
+            .await;
+        }
+        assert_eq!(node.done(&["get", "fleet/door"]), "first");
+        block_in_place(|| node.done(&["collection", "repartition", "fleet", "2"]));
+        assert_eq!(node.done(&["get", "fleet/door"]), "last", "{kind}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

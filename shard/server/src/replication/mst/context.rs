@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::copies::Copies;
+use super::cut_off::CutOff;
 use super::options::{ExchangePolicy, MstOptions};
 use super::role::Tenure;
 use super::router::{MstRouter, Route};
@@ -56,8 +57,7 @@ pub(super) struct MstContext {
     pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
     pub(super) tenure: Mutex<Tenure>,
-    /// The uptime until which another replica was unreachable, or the maximum while one is.
-    pub(super) cut_off_until: Mutex<Option<Duration>>,
+    pub(super) cut_off: Mutex<CutOff>,
     pub(super) uptime: fn() -> Duration,
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,

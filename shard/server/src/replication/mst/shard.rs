@@ -117,7 +117,7 @@ impl<R: Runtime> MstShard<R> {
             tenure: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
             copies: Mutex::default(),
-            cut_off_until: Mutex::default(),
+            cut_off: Mutex::default(),
             uptime: R::uptime,
             is_filled: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),
@@ -385,7 +385,7 @@ impl<R: Runtime> ShardState for MstShard<R> {
     }
 
     fn last_cut_off(&self) -> Option<Duration> {
-        self.context.cut_off_until.lock().unpoisoned().map(|until| until.min((self.context.uptime)()))
+        self.context.cut_off.lock().unpoisoned().last((self.context.uptime)())
     }
 
     fn report_skipped(&self, sink: SkipSink) {

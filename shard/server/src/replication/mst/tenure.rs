@@ -1,7 +1,6 @@
 //! Applies the [role](super::role) of a divergent replica.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -59,7 +58,11 @@ impl MstContext {
         tenure.witnessed.take_if(|witnessed| !witnessed.correct(&mut holders, statuses.round()));
         holders.retain(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group));
         let reachable = placement.iter().filter(|record| router.sees(record.node));
-        self.note_cut_off(reachable.clone().count() < placement.len());
+        self.cut_off.lock().unpoisoned().update(
+            placement.iter().map(|record| record.node).filter(|node| !router.sees(*node)),
+            |node| !router.sees(node) && router.liveness.is_member(node),
+            (self.uptime)(),
+        );
         let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
         let has_source = reachable.clone().map(|it| &it.node).chain(&holders).any(|it| !is_refilling(*it));
         let handicap = |node| Handicap {
@@ -109,11 +112,6 @@ impl MstContext {
             (status.role, status.serving) = (Role::Stopped, None);
             status.failure = status.failure.take().or_else(|| failure.map(Error::to_string));
         });
-    }
-
-    fn note_cut_off(&self, is_cut_off: bool) {
-        let mut until = self.cut_off_until.lock().unpoisoned();
-        *until = if is_cut_off { Some(Duration::MAX) } else { until.map(|it| it.min((self.uptime)())) };
     }
 
     fn set_superseded(&self, is_superseded: bool) {

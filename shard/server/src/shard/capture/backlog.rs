@@ -285,6 +285,14 @@ impl Backlog {
         }
     }
 
+    /// Makes all samples due at once.
+    pub(super) fn expedite_all(&mut self) {
+        self.keys
+            .values()
+            .flat_map(|state| &state.held)
+            .for_each(|number| self.samples.advance(*number, URGENT));
+    }
+
     /// Returns whether a command that arrived after sample `last` must wait.
     pub(super) fn delays(&self, keys: &[ObjectKey], last: Number) -> bool {
         let is_earlier = |number: &Number| {

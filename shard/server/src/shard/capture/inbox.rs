@@ -108,7 +108,7 @@ pub struct CaptureInbox {
     /// Notified when a sample may have to be recovered, or a delete marked.
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
-    pub(super) unordered: Unordered,
+    pub(super) unordered: Arc<Unordered>,
     pub(super) probes: Probes,
     pub(super) deletes: RecentDeletes,
     pub(super) delete_marks: DeleteMarks,
@@ -138,7 +138,7 @@ impl CaptureInbox {
             filled: Notify::new(),
             missed: Notify::new(),
             withdrawn: Withdrawn::default(),
-            unordered: Unordered::default(),
+            unordered: Arc::default(),
             probes: Probes::default(),
             deletes: RecentDeletes::default(),
             delete_marks: DeleteMarks::default(),
@@ -210,6 +210,12 @@ impl CaptureInbox {
         formats.load(Ordering::Relaxed) >= MARKED_LOCKS && limits.borrow().mode != Mode::Filling
     }
 
+    /// Returns whether the changes are copies from the old partitions of a repartition.
+    fn is_filling(&self) -> bool {
+        let attached = self.attached.read().unpoisoned();
+        attached.as_ref().is_some_and(|it| it.limits.borrow().mode == Mode::Filling)
+    }
+
     fn state(&self) -> Option<Arc<dyn ShardState>> {
         self.attached.read().unpoisoned().as_ref().and_then(|attached| attached.state.upgrade())
     }
@@ -260,9 +266,12 @@ impl CaptureInbox {
     /// See [`Unordered::judge_suspects`].
     pub(super) fn judge_suspects(&self, now: Duration) {
         let liveness = self.liveness.as_ref().filter(|_| !planted(Bug::IgnoreStalls));
-        self.unordered.judge_suspects(now, self.last_cut_off(), |command, sample| {
-            liveness.is_some_and(|all| all.may_reorder(command, sample))
-        });
+        self.unordered.judge_suspects(
+            now,
+            self.last_cut_off(),
+            |command, sample| liveness.is_some_and(|all| all.may_reorder(command, sample)),
+            |sample| liveness.is_some_and(|all| all.may_have_delayed(sample)),
+        );
     }
 
     /// See [`ShardState::last_cut_off`].
@@ -395,11 +404,34 @@ impl CaptureInbox {
         if !is_series {
             keys.iter().for_each(|key| received.backlog.commands.add(key, now));
         }
+        received.backlog.expedite(&keys);
+        self.await_samples(received, keys)
+    }
+
+    /// Has all held samples written at once, including those that `every` delays. Completes when they are, or when the
+    /// replica does not serve.
+    pub async fn flush_all(&self) {
+        let stored = (self.role() == Role::Serving).then(|| {
+            let mut received = self.lock();
+            received.backlog.expedite_all();
+            let (keys, _) = received.backlog.held_keys();
+            self.await_samples(received, keys)
+        });
+        if let Some(stored) = stored.flatten() {
+            // The next serving replica holds the samples too.
+            let _ = stored.await;
+        }
+    }
+
+    fn await_samples(
+        &self,
+        mut received: MutexGuard<'_, Received>,
+        keys: Vec<ObjectKey>,
+    ) -> Option<oneshot::Receiver<()>> {
         let last = received.backlog.last_number();
         if !received.backlog.delays(&keys, last) {
             return None;
         }
-        received.backlog.expedite(&keys);
         let (stored, receiver) = oneshot::channel();
         received.commands.push((last, keys, stored));
         drop(received);

@@ -13,8 +13,8 @@ use super::earlier_names::Earlier;
 use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};
+use super::reports::{Doubted, FormerReplicas, UnorderedKeys};
 use super::sample::{Arrival, DropReason};
-use super::unordered::UnorderedKeys;
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
@@ -48,6 +48,7 @@ pub struct CaptureRouter {
     now: fn() -> Arrival,
     liveness: Option<Arc<Liveness>>,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
+    former: FormerReplicas,
     /// By key expression, and whether it is a series.
     subscriptions: Mutex<BTreeMap<(String, bool), Subscription>>,
 }
@@ -88,6 +89,7 @@ impl CaptureRouter {
             now,
             liveness: None,
             inboxes: Mutex::default(),
+            former: FormerReplicas::default(),
             subscriptions: Mutex::default(),
         }
     }
@@ -123,14 +125,14 @@ impl CaptureRouter {
 
     /// Returns the collections with keys whose values may be outdated, because the order of a sample was unknown.
     pub fn unordered(&self) -> Vec<UnorderedKeys> {
-        let (mut all, now) = (BTreeMap::new(), (self.now)().uptime);
-        for inbox in self.inboxes.lock().unpoisoned().values().filter(|inbox| inbox.is_capturing()) {
-            let Some((key, keys)) = inbox.unordered.first(now, inbox.last_cut_off()) else { continue };
-            let key = inbox.capture_of(&key).map_or_else(|| key.to_string(), |(_, name)| name.to_string());
-            let first = UnorderedKeys { collection: inbox.collection.clone(), key, keys: 0 };
-            all.entry(inbox.collection.clone()).or_insert(first).keys += keys;
-        }
-        all.into_values().collect()
+        let (now, inboxes) = ((self.now)().uptime, self.inboxes.lock().unpoisoned());
+        let present = inboxes.values().filter(|inbox| inbox.is_capturing());
+        self.former.list(present.map(|inbox| Doubted::of(inbox, inbox.last_cut_off())), now)
+    }
+
+    /// Forgets the reports of the collections that no longer exist.
+    pub fn retain_collections(&self, exists: impl Fn(&CollectionName) -> bool) {
+        self.former.retain(exists);
     }
 
     /// Returns the inbox of a replica.
@@ -169,7 +171,14 @@ impl CaptureRouter {
         }
         let mut former = std::mem::replace(&mut *self.inboxes.lock().unpoisoned(), inboxes);
         replicas.iter().for_each(|replica| drop(former.remove(&replica.group)));
-        former.values().for_each(|inbox| inbox.set_captures(&[]));
+        for inbox in former.values().filter(|inbox| inbox.is_capturing()) {
+            inbox.unordered.bequeath(|key| {
+                let mut heirs = routes.values().flat_map(|route| route.inboxes_of(key));
+                heirs.find(|heir| heir.collection == inbox.collection).map(|heir| heir.unordered.clone())
+            });
+            self.former.add(inbox, (self.now)().uptime);
+            inbox.set_captures(&[]);
+        }
         let mut subscriptions = self.subscriptions.lock().unpoisoned();
         subscriptions.retain(|keys, _| routes.contains_key(keys));
         let mut outcome = Ok(());

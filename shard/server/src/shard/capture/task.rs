@@ -21,7 +21,7 @@ use super::earlier::unserved;
 use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
 use super::recovery::Recovery;
 use super::sample::{DropReason, HOLD, RESUMING, last_changes};
-use super::unordered::{Doubt, differs, doubts, late_stamp};
+use super::unordered::{Doubt, differs, doubts, has_waited};
 use crate::cluster::capture::Capture;
 use crate::planted::{Bug, planted};
 use crate::replication::{MaintainedBy, Role, ShardStatus};
@@ -218,6 +218,7 @@ impl<R: Runtime> CaptureTask<R> {
                 break;
             }
         }
+        self.inbox.judge_suspects(R::uptime());
         let left = self.inbox.lock().backlog.sweep(Duration::MAX, Duration::ZERO);
         if self.inbox.role() != Role::Following {
             DropReason::Unavailable.count(&self.inbox.counts, left);
@@ -408,38 +409,42 @@ impl<R: Runtime> CaptureTask<R> {
 
     /// Returns the samples that decide the values of their keys, although they may precede the stored ones.
     async fn unordered(&mut self, samples: &[Taken]) -> Vec<(Number, ObjectKey, Doubt)> {
+        if self.declared.iter().any(|capture| capture.series.is_some()) {
+            return Vec::new();
+        }
         let state = self.handler.state.clone();
         let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
         let stamped = (is_divergent && !planted(Bug::TrustLateStamps)).then(R::uptime);
+        let is_late = move |it: &Taken| stamped.is_some_and(|stamped| has_waited(it.arrived, stamped));
         // A follower takes a sample for missed, although its change and a later command may only be on their way.
         let is_following = self.inbox.role() != Role::Serving;
         let mut doubts = doubts(samples, stamped, |it| {
             it.is_unordered
                 || it.may_hide_command
                 || state.is_stale(it.arrived)
-                || (is_following && late_stamp(it, stamped).is_some())
+                || (is_following && is_late(it))
         });
-        if doubts.is_empty() || self.declared.iter().any(|capture| capture.series.is_some()) {
-            return Vec::new();
+        // An equal value can hide a command that is unknown here, or that another replica has undone already.
+        let may_hide = move |(sample, doubt): &(Taken, Doubt)| {
+            is_divergent
+                && (*doubt != Doubt::Guess
+                    || sample.may_hide_command
+                    || sample.command.is_some()
+                    || is_late(sample))
+        };
+        if !doubts.iter().all(may_hide) {
+            let inbox = self.inbox.clone();
+            doubts = R::blocking(move || {
+                let view = state.view();
+                // The repetition of a guess is no better than the guess.
+                doubts.retain(|it @ (Taken { step, .. }, _)| {
+                    may_hide(it) || inbox.unordered.contains(step.key()) || differs(&view, step)
+                });
+                doubts
+            })
+            .await;
         }
-        let inbox = self.inbox.clone();
-        R::blocking(move || {
-            let view = state.view();
-            doubts.retain(|(sample, _)| {
-                // An equal value can hide a command that is unknown here, or that another replica has undone already.
-                sample.may_hide_command
-                    || late_stamp(sample, stamped).is_some()
-                    || (is_divergent && sample.command.is_some())
-                    // The repetition of a guess is no better than the guess.
-                    || inbox.unordered.contains(sample.step.key())
-                    || differs(&view, &sample.step)
-            });
-            doubts
-                .into_iter()
-                .map(|(sample, doubt)| (sample.number, sample.step.key().clone(), doubt))
-                .collect()
-        })
-        .await
+        doubts.into_iter().map(|(sample, doubt)| (sample.number, sample.step.key().clone(), doubt)).collect()
     }
 
     /// Writes one round. Returns `false` if some samples have to be written again.

@@ -4,37 +4,25 @@
 //! change, it reports the key, unless a further change soon makes the guess irrelevant.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::object::ObjectKey;
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::backlog::Taken;
-use crate::state::{Change, ObjectView, Step};
+use crate::state::{Change, ChangeKind, ObjectView, Step};
 
 /// How long a key may wait for its next change before it is reported.
 const GRACE: Duration = Duration::from_secs(3);
 /// How long it is reported without one, once all divergent replicas are reachable. Only then may a value replace theirs.
-const REPORTED: Duration = Duration::from_secs(600);
+pub(super) const REPORTED: Duration = Duration::from_secs(600);
 /// Maximum number of keys that a replica remembers.
 const MAX_KEYS: usize = 1 << 14;
-/// How long a replica that is reachable again may still be serving, because it has not noticed that yet.
-const REJOINING: Duration = Duration::from_secs(3);
+/// How much earlier than expected a key may expire, because its TTL began before it was doubted.
+const EXPIRY_ERROR: Duration = Duration::from_secs(1);
 /// A sample that has waited for less counts as written when it arrived.
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
-
-/// The keys of a collection on one node whose values may be outdated.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct UnorderedKeys {
-    /// The collection.
-    pub collection: CollectionName,
-    /// The own name of one of the keys.
-    pub key: String,
-    /// The number of keys, up to 16,384 for each partition.
-    pub keys: usize,
-}
 
 /// A sample that may have replaced a later command. All times are uptimes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +31,7 @@ pub(super) struct Suspect {
     command: Option<Duration>,
     /// When the sample arrived.
     sample: Duration,
-    /// See [`late_stamp`].
+    /// When a divergent replica wrote it. It then wins over what the other side of a split has written before.
     stamped: Option<Duration>,
 }
 
@@ -76,7 +64,7 @@ impl Keys {
     fn insert(&mut self, key: ObjectKey, doubt: Doubt, now: Duration) {
         match doubt {
             Doubt::Guess if self.guessed.len() < MAX_KEYS => _ = self.guessed.insert(key, now),
-            // The samples that `every` delays must leave space for those that follow a command.
+            // The samples of a divergent replica must leave space for those that follow a command.
             Doubt::Suspect(suspect) if self.suspects.len() < suspect.command.map_or(1, |_| 2) * MAX_KEYS => {
                 _ = self.suspects.insert(key, suspect)
             }
@@ -92,24 +80,27 @@ impl Unordered {
 
     pub(super) fn contains(&self, key: &ObjectKey) -> bool {
         let keys = self.0.lock().unpoisoned();
-        keys.guessed.contains_key(key) || keys.suspects.contains_key(key)
+        keys.guessed.contains_key(key) || keys.suspects.get(key).is_some_and(|it| it.command.is_some())
     }
 
     pub(super) fn has_suspects(&self) -> bool {
         !self.0.lock().unpoisoned().suspects.is_empty()
     }
 
-    /// Turns a suspect into a guess if a stall `may_reorder` its command and its sample, or if it has a late stamp and a
-    /// replica was `cut_off` around or after its arrival. Forgets the others once every stall and split of their time must be known.
+    /// Turns a suspect into a guess if a stall `may_reorder` its command and its sample, or if a replica was `cut_off`
+    /// since its arrival, and it has waited here or a stall `may_have_delayed` it. Forgets the others once every stall and
+    /// split of their time must be known.
     pub(super) fn judge_suspects(
         &self,
         now: Duration,
         cut_off: Option<Duration>,
         may_reorder: impl Fn(Duration, Duration) -> bool,
+        may_have_delayed: impl Fn(Duration) -> bool,
     ) {
         let is_guess = |it: &Suspect| {
+            let is_late = |stamped| has_waited(it.sample, stamped) || may_have_delayed(it.sample);
             it.command.is_some_and(|command| may_reorder(command, it.sample))
-                || (it.stamped.is_some() && cut_off.is_some_and(|until| until + REJOINING >= it.sample))
+                || (cut_off >= Some(it.sample) && it.stamped.is_some_and(is_late))
         };
         let keys = &mut *self.0.lock().unpoisoned();
         for (key, suspect) in Vec::from_iter(keys.suspects.extract_if(.., |_, it| is_guess(it))) {
@@ -118,43 +109,63 @@ impl Unordered {
         keys.suspects.retain(|_, suspect| now < suspect.written() + GRACE);
     }
 
-    /// Forgets the keys that have changed again.
-    pub(super) fn apply(&self, changes: &[Change]) {
+    /// Forgets the keys that were written again. The end of a sample's `ttl` restores no command, and does not count.
+    pub(super) fn apply(
+        &self,
+        changes: &[Change],
+        ttl: impl Fn(&ObjectKey) -> Option<Duration>,
+        now: Duration,
+    ) {
         let Keys { guessed, suspects } = &mut *self.0.lock().unpoisoned();
-        if !guessed.is_empty() || !suspects.is_empty() {
-            for Change { key, .. } in changes {
+        for Change { key, kind, revision, .. } in changes {
+            let since = suspects.get(key).map(|it| it.written()).max(guessed.get(key).copied());
+            let Some(since) = since else { continue };
+            let is_due = |ttl: Duration| now + EXPIRY_ERROR >= since.saturating_add(ttl);
+            if !(*kind == ChangeKind::Delete && *revision > 0 && ttl(key).is_some_and(is_due)) {
                 guessed.remove(key);
                 suspects.remove(key);
             }
         }
     }
 
-    /// Returns the first key to report, and the number of keys. `cut_off` is when a replica was last unreachable.
-    pub(super) fn first(&self, now: Duration, cut_off: Option<Duration>) -> Option<(ObjectKey, usize)> {
+    /// Moves the guessed keys to the replicas that own them from now on, as far as there are any.
+    pub(super) fn bequeath(&self, heir: impl Fn(&ObjectKey) -> Option<Arc<Unordered>>) {
+        let guessed = std::mem::take(&mut self.0.lock().unpoisoned().guessed);
+        for (key, since) in guessed {
+            heir(&key).as_deref().unwrap_or(self).insert(key, Doubt::Guess, since);
+        }
+    }
+
+    /// Returns the first `count` keys to report, and the number of all. `cut_off` is when a replica was last unreachable.
+    pub(super) fn first(
+        &self,
+        count: usize,
+        now: Duration,
+        cut_off: Option<Duration>,
+    ) -> (Vec<ObjectKey>, usize) {
         let keys = &mut self.0.lock().unpoisoned().guessed;
         keys.retain(|_, guessed| now < cut_off.unwrap_or_default().max(*guessed) + REPORTED);
-        let mut due = keys.iter().filter(|(_, guessed)| now >= **guessed + GRACE);
-        Some((due.next()?.0.clone(), 1 + due.count()))
+        let due = keys.iter().filter(|(_, guessed)| now >= **guessed + GRACE);
+        (due.clone().take(count).map(|(key, _)| key.clone()).collect(), due.count())
     }
 }
 
-/// Returns the uptime at which a divergent replica has `stamped` a sample, if that was long after its arrival. The sample
-/// then wins over the commands that the other side of a split has received meanwhile.
-pub(super) fn late_stamp(sample: &Taken, stamped: Option<Duration>) -> Option<Duration> {
-    stamped.filter(|stamped| *stamped >= sample.arrived + SHORTEST_WAIT)
+/// Returns whether a sample is written long after its arrival.
+pub(super) fn has_waited(arrived: Duration, written: Duration) -> bool {
+    written >= arrived + SHORTEST_WAIT
 }
 
-/// Returns the samples of a round that are the last of their keys, if their order `is_unknown`, they follow a command, or
-/// they get a [`late_stamp`].
+/// Returns the samples of a round that are the last of their keys, if their order `is_unknown` or they follow a command.
+/// Returns all of those if a divergent replica has `stamped` them.
 pub(super) fn doubts(
     samples: &[Taken],
     stamped: Option<Duration>,
     is_unknown: impl Fn(&Taken) -> bool,
 ) -> Vec<(Taken, Doubt)> {
-    let doubt = |it: &Taken| match (it.command.filter(|at| *at <= it.arrived), late_stamp(it, stamped)) {
+    let doubt = |it: &Taken| match it.command.filter(|at| *at <= it.arrived) {
         _ if is_unknown(it) => Some(Doubt::Guess),
-        (None, None) => None,
-        (command, stamped) => Some(Doubt::Suspect(Suspect { command, sample: it.arrived, stamped })),
+        None if stamped.is_none() => None,
+        command => Some(Doubt::Suspect(Suspect { command, sample: it.arrived, stamped })),
     };
     if !samples.iter().any(|it| doubt(it).is_some()) {
         return Vec::new();
@@ -170,54 +181,4 @@ pub(super) fn differs(view: &ObjectView, sample: &Step) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_is_reported_after_a_grace_period_and_not_for_ever() {
-        let (unordered, key) = (Unordered::default(), "door".parse::<ObjectKey>().unwrap());
-        unordered.insert(key.clone(), Doubt::Guess, Duration::ZERO);
-        let reported = [Duration::ZERO, GRACE, REPORTED].map(|now| unordered.first(now, None));
-        assert_eq!(reported, [None, Some((key, 1)), None]);
-    }
-
-    #[test]
-    fn a_report_outlasts_a_split() {
-        let (unordered, healed) = (Unordered::default(), 5 * REPORTED);
-        unordered.insert("door".parse().unwrap(), Doubt::Guess, Duration::ZERO);
-        let is_reported = |now| unordered.first(now, Some(healed)).is_some();
-        assert_eq!([healed, healed + GRACE, healed + REPORTED].map(is_reported), [true, true, false]);
-    }
-
-    #[test]
-    fn a_late_stamp_is_reported_only_if_a_replica_was_unreachable_while_the_sample_waited() {
-        let at = Duration::from_secs;
-        let suspect = Doubt::Suspect(Suspect { command: None, sample: at(10), stamped: Some(at(70)) });
-        // A split that has just begun is noticed only after the sample was written.
-        for (cut_off, is_reported) in [(6, false), (8, true), (11, true), (72, true), (74, false)] {
-            let unordered = Unordered::default();
-            unordered.insert("door".parse().unwrap(), suspect, at(70));
-            for now in 70..80 {
-                unordered.judge_suspects(at(now), (cut_off <= now).then(|| at(cut_off)), |_, _| true);
-            }
-            assert_eq!(unordered.first(at(80), None).is_some(), is_reported, "{cut_off}");
-        }
-    }
-
-    #[test]
-    fn a_suspect_is_reported_only_if_a_stall_becomes_known_in_time() {
-        let suspect =
-            Doubt::Suspect(Suspect { command: Some(Duration::ZERO), sample: Duration::ZERO, stamped: None });
-        for (judged, is_reported) in [(GRACE / 2, true), (GRACE, false)] {
-            let unordered = Unordered::default();
-            unordered.insert("door".parse().unwrap(), suspect, Duration::ZERO);
-            unordered.judge_suspects(judged, None, |_, _| false);
-            assert_eq!(unordered.first(GRACE, None), None);
-            unordered.judge_suspects(GRACE, None, |_, _| true);
-            assert_eq!(
-                (unordered.first(GRACE, None).is_some(), unordered.has_suspects()),
-                (is_reported, false)
-            );
-        }
-    }
-}
+mod tests;

@@ -110,7 +110,9 @@ impl CaptureInbox {
         let held_key = |key: &ObjectKey| held_key(key, is_series);
         self.withdrawn.apply(changes, held_key);
         if !is_series {
-            self.unordered.apply(changes);
+            if !self.is_filling() {
+                self.unordered.apply(changes, |key| self.capture_of(key)?.0.ttl, now);
+            }
             self.note_deletes(changes);
             let deletes = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
             self.deleted.add(deletes.map(|change| change.key.clone()), now);
