@@ -414,7 +414,8 @@ impl<R: Runtime> CaptureTask<R> {
         }
         let state = self.handler.state.clone();
         let is_divergent = state.capabilities().maintained_by == MaintainedBy::EachReplica;
-        let stamped = (is_divergent && !planted(Bug::TrustLateStamps)).then(R::uptime);
+        let is_trusting = planted(Bug::TrustLateStamps) || planted(Bug::TrustUnmarkedChanges);
+        let stamped = (is_divergent && !is_trusting).then(R::uptime);
         let is_late = move |it: &Taken| stamped.is_some_and(|stamped| has_waited(it.arrived, stamped));
         // A follower takes a sample for missed, although its change and a later command may only be on their way.
         let is_following = self.inbox.role() != Role::Serving;
