@@ -31,8 +31,6 @@ const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at other times. A new leader may find a gate that its predecessor failed to open.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const GATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A longer backlog is left to the new partitions, which hold the same samples.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The tasks of this node's replicas.
 #[derive(Default)]
@@ -117,13 +115,8 @@ impl Work {
         let differs = present.mode != wanted.mode || wanted.mode == Mode::Sealed;
         if differs && wanted.supersedes(&present) && !self.gates.contains_key(&running.group) {
             let command = Command { rid: None, operation: Operation::Upkeep(Upkeep::Gate(wanted)) };
-            let (inbox, state) = (running.inbox.clone(), running.replica.state.clone());
             // The next pass repeats a proposal that failed.
-            let proposal = tokio::time::timeout(GATE_TIMEOUT, async move {
-                // A sealed partition cannot store the samples that it has delayed.
-                drop(tokio::time::timeout(FLUSH_TIMEOUT, inbox.flush_all()).await);
-                state.write(command).await
-            });
+            let proposal = tokio::time::timeout(GATE_TIMEOUT, running.replica.state.write(command));
             self.gates.insert(
                 running.group,
                 AbortOnDropHandle::new(tokio::spawn(async move { drop(proposal.await) })),

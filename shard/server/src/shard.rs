@@ -347,6 +347,14 @@ impl<R: Runtime> ObjectShard<R> {
         })
     }
 
+    /// Has a serving replica store the captured samples that `every` delays. Any replica waits up to a second until they
+    /// are stored, so that it can help to commit them.
+    pub async fn store_delayed_samples(&self) {
+        if let Some(inbox) = self.handler.order.inbox() {
+            self.handler.store_delayed(inbox).await;
+        }
+    }
+
     /// Undeclares the keys, waits a few seconds at most for accepted requests to complete, and stops. The
     /// replica keeps running; its owner closes it afterwards.
     pub async fn close(&self) {

@@ -31,6 +31,8 @@ pub(crate) async fn transfer(
 /// Hands over all partitions that this node serves or has agreed to serve, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &Supervisor<CoreRuntime>) {
     let began = member.now();
+    // If all nodes stop at once, this is the last moment with a majority.
+    join_all(member.shards.all().iter().map(|(_, running)| running.object.store_delayed_samples())).await;
     join(supervisor.await_peers(), supervisor.await_refills()).await;
     let shards = member.shards.all();
     let retired = join_all(shards.iter().map(|(_, running)| running.object.retire()));

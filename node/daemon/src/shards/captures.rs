@@ -38,6 +38,10 @@ pub(super) async fn subscribe(
     host.member.liveness.set_members(map.nodes.keys().copied().collect());
     // A replica that is moving away may still be serving.
     let is_here = |group| wanted.contains_key(&group) || host.member.shards.get(group).is_some();
+    for placed in map.placed().filter(|placed| is_here(placed.shard.group)) {
+        let is_repartitioning = placed.collection.record.repartitioning().is_some();
+        host.captures.inbox(placed.shard.group, placed.name).set_repartitioning(is_repartitioning);
+    }
     let replicas = map.placed().filter(|placed| is_here(placed.shard.group)).map(|placed| CapturingReplica {
         group: placed.shard.group,
         collection: placed.name.clone(),

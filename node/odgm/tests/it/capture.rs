@@ -1,6 +1,7 @@
 //! Captured keys, as stock zenoh sessions see them.
 
 mod access;
+mod delayed;
 mod failover;
 mod names;
 mod newest;

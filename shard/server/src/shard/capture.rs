@@ -13,6 +13,7 @@
 
 mod answering;
 mod backlog;
+mod delayed;
 mod delete_marks;
 mod deletes;
 mod earlier;

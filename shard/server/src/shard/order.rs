@@ -30,6 +30,10 @@ impl WriteOrder {
         self.inbox.get_or_init(|| inbox.clone());
     }
 
+    pub(super) fn inbox(&self) -> Option<&Arc<CaptureInbox>> {
+        self.inbox.get()
+    }
+
     /// Returns whether a command that is not applied yet may make an object claimable.
     pub(super) fn may_bring_work(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0

@@ -221,6 +221,7 @@ async fn pass_partition<R: Runtime>(
     let departure = object.depart().filter(|_| mst.successor() == Some(successor.node))?;
     links.ask(peer, &Message::StandBy { group, term: departure.term }).await.ok()?;
     await_requests(object, links).await;
+    object.store_delayed_samples().await;
     // Closing is final, so a successor that has failed meanwhile must not cause it.
     links.ask(peer, &Message::Ping).await.ok()?;
     let served = departure.try_close().await?;

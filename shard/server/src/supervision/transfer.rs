@@ -116,7 +116,10 @@ async fn hand_over<R: Runtime>(
 ) -> Result<ReplicaId> {
     let (group, term, links) = (raft.group(), departure.term, raft.router.links());
     // Every node, peer and router sends to the successor by now. What they have sent to this replica alone must arrive first.
-    let propagated = await_requests(object, links);
+    let propagated = async {
+        await_requests(object, links).await;
+        object.store_delayed_samples().await;
+    };
     // Closing is final, so the successor must first prove that it stores entries.
     join(raft.qualify(successor.replica), propagated).await.0?;
     let served = departure.try_close().await.or_else(|| planted(Bug::EmptyListAfterStop).then(Vec::new));

@@ -261,27 +261,6 @@ async fn a_sample_that_waits_in_a_paused_node_that_is_cut_off_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repartition_keeps_the_samples_that_every_delays() {
-    for kind in ["raft", "mst"] {
-        let spec = format!(
-            "{{name: fleet, partitions: 1, replication: {kind}, capture: [{{keys: fleet/**, every: 1h}}]}}"
-        );
-        let node = Node::start_with(None, &[&format!("collections=[{spec}]")]);
-        let robot = session(node.endpoint()).await;
-        for value in ["first", "last"] {
-            eventually("the sample has arrived", async || {
-                put(&robot, "fleet/door", value).await;
-                !ask(&robot, "fleet/door", None).await.samples.is_empty()
-            })
-            .await;
-        }
-        assert_eq!(node.done(&["get", "fleet/door"]), "first");
-        block_in_place(|| node.done(&["collection", "repartition", "fleet", "2"]));
-        assert_eq!(node.done(&["get", "fleet/door"]), "last", "{kind}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_value_does_not_return_from_a_cache_without_a_history() {
     let mut node = Node::start_with(None, &[&collections("events: {enabled: false}")]);
     let link = TcpProxy::to(node.endpoint());

@@ -37,6 +37,10 @@ impl CutOff {
         }
     }
 
+    pub(super) fn unreachable(&self) -> &BTreeSet<NodeId> {
+        &self.unreachable
+    }
+
     pub(super) fn last(&self, now: Duration) -> Option<Duration> {
         if self.unreachable.is_empty() { self.ended.map(|ended| ended.min(now)) } else { Some(now) }
     }

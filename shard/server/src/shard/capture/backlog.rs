@@ -285,6 +285,18 @@ impl Backlog {
         }
     }
 
+    /// Returns the last of the held puts that `every` may delay.
+    pub(super) fn last_delayed(&self) -> Option<(Number, Step)> {
+        let mut held = self.samples.all.iter().rev().map(|(number, (_, sample))| (*number, sample));
+        let (number, sample) = held.find(|(_, it)| it.every.is_some() && it.value.is_some())?;
+        Some((number, sample.step()))
+    }
+
+    /// Returns whether this sample or an earlier one is still held.
+    pub(super) fn holds_up_to(&self, last: Number) -> bool {
+        self.samples.all.range(..=last).next().is_some()
+    }
+
     /// Makes all samples due at once.
     pub(super) fn expedite_all(&mut self) {
         self.keys

@@ -120,6 +120,7 @@ pub struct CaptureInbox {
     received: Mutex<Received>,
     attached: RwLock<Option<Attached>>,
     is_capturing: AtomicBool,
+    is_repartitioning: AtomicBool,
     /// Samples that did not fit since the serving replica last committed a change.
     overflowed: AtomicUsize,
 }
@@ -150,6 +151,7 @@ impl CaptureInbox {
             received: Mutex::default(),
             attached: RwLock::default(),
             is_capturing: AtomicBool::new(false),
+            is_repartitioning: AtomicBool::new(false),
             overflowed: AtomicUsize::new(0),
         })
     }
@@ -186,6 +188,19 @@ impl CaptureInbox {
         let is_captured = |key: &ObjectKey| captures.iter().any(|it| it.original_key(key).is_some());
         self.publishers().retain(is_captured);
         self.withdrawn.retain(is_captured);
+    }
+
+    /// Sets whether the collection is being repartitioned. `every` then delays no last value, because a sealed partition
+    /// cannot store it, and a new one would take the copy of the older value for its replacement.
+    pub fn set_repartitioning(&self, is_repartitioning: bool) {
+        if !self.is_repartitioning.swap(is_repartitioning, Ordering::SeqCst) && is_repartitioning {
+            self.expedite_all();
+        }
+    }
+
+    pub(super) fn expedite_all(&self) {
+        self.lock().backlog.expedite_all();
+        self.filled.notify_one();
     }
 
     pub(in crate::shard) fn is_capturing(&self) -> bool {
@@ -304,6 +319,7 @@ impl CaptureInbox {
             HeldSample { is_unordered, sent, ..HeldSample::new(capture, key.clone(), value, arrival) },
             None,
         );
+        sample.every.take_if(|_| capture.series.is_none() && self.is_repartitioning.load(Ordering::SeqCst));
         if let Some(retention) = capture.series {
             let now = (self.now)().wall;
             // Samples that arrive within one tick of the clock need different names.
@@ -404,34 +420,11 @@ impl CaptureInbox {
         if !is_series {
             keys.iter().for_each(|key| received.backlog.commands.add(key, now));
         }
-        received.backlog.expedite(&keys);
-        self.await_samples(received, keys)
-    }
-
-    /// Has all held samples written at once, including those that `every` delays. Completes when they are, or when the
-    /// replica does not serve.
-    pub async fn flush_all(&self) {
-        let stored = (self.role() == Role::Serving).then(|| {
-            let mut received = self.lock();
-            received.backlog.expedite_all();
-            let (keys, _) = received.backlog.held_keys();
-            self.await_samples(received, keys)
-        });
-        if let Some(stored) = stored.flatten() {
-            // The next serving replica holds the samples too.
-            let _ = stored.await;
-        }
-    }
-
-    fn await_samples(
-        &self,
-        mut received: MutexGuard<'_, Received>,
-        keys: Vec<ObjectKey>,
-    ) -> Option<oneshot::Receiver<()>> {
         let last = received.backlog.last_number();
         if !received.backlog.delays(&keys, last) {
             return None;
         }
+        received.backlog.expedite(&keys);
         let (stored, receiver) = oneshot::channel();
         received.commands.push((last, keys, stored));
         drop(received);

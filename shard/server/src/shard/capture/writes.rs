@@ -208,7 +208,7 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    fn admit_captured(&self, sample: &Step) -> Result<(), DropReason> {
+    pub(super) fn admit_captured(&self, sample: &Step) -> Result<(), DropReason> {
         let command = Command { rid: None, operation: operation(sample) };
         self.check_writer(&command.operation).map_err(|_| DropReason::Standby)?;
         let Step::Put { value: Value { payload, encoding, attachment }, .. } = sample else { return Ok(()) };
