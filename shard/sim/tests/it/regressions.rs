@@ -172,12 +172,12 @@ fn a_sample_that_a_command_overtakes_in_a_paused_node_or_on_a_slow_link_is_repor
 
 #[test]
 fn a_divergent_replica_reports_the_samples_that_may_undo_a_command_after_a_crash_or_a_split() {
-    for kind in [Mst, Eventual] {
+    for (kind, [crash, split, pause]) in [(Mst, [25, 4, 2]), (Eventual, [42, 2, 22])] {
         let all = [Kind::SlowTransfer, Kind::Partition, Kind::AsymmetricPartition, Kind::Pause];
         for (bug, faults, hint) in [
-            (Bug::TrustUnmarkedChanges, &all[..1], 8),
-            (Bug::TrustUnmarkedChanges, &all[..3], 4),
-            (Bug::TrustLateStamps, &all[..], 7),
+            (Bug::TrustUnmarkedChanges, &all[..1], crash),
+            (Bug::TrustUnmarkedChanges, &all[..3], split),
+            (Bug::TrustLateStamps, &all[..], pause),
         ] {
             finds(bug, kind, faults, hint, "the newest write wins");
             for plan in plans(kind, faults).take(8) {
@@ -188,10 +188,10 @@ fn a_divergent_replica_reports_the_samples_that_may_undo_a_command_after_a_crash
 }
 
 #[test]
-fn a_divergent_replica_reports_a_late_stamp_if_it_follows_or_has_just_rejoined() {
-    for (kind, hint) in [(Eventual, 63), (Mst, 87)] {
+fn a_divergent_replica_reports_a_late_stamp_although_messages_are_lost() {
+    for kind in [Mst, Eventual] {
         let faults = [Kind::SlowTransfer, Kind::Pause, Kind::Loss];
-        finds(Bug::TrustLateStamps, kind, &faults, hint, "the newest write wins");
+        finds(Bug::TrustLateStamps, kind, &faults, 34, "the newest write wins");
     }
 }
 
