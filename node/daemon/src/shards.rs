@@ -17,6 +17,7 @@ mod start;
 pub(crate) mod status;
 mod stop;
 mod topics;
+pub(crate) mod unordered;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::map::PlacedShard;
 use odgm_shard_server::cluster::program::RETAINED_SERIES;
 use odgm_shard_server::cluster::records::incarnation_bytes;
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, former};
 use odgm_shard_server::shard::Retention;
 use tokio::task::{JoinError, JoinSet};
 
@@ -70,7 +71,11 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
         if complete {
             host.member.shards.reconciled.store(present.revision, Ordering::Relaxed);
         }
-        let complete = restore::after_reconcile(&host, &system, &present).await && complete;
+        let mut complete = restore::after_reconcile(&host, &system, &present).await && complete;
+        complete &= unordered::pass_on(&host, &present).await;
+        if disk_is_known {
+            complete &= stop::confirm_release(&host, &present).await;
+        }
         let pause = if complete && is_marked { Duration::from_secs(3600) } else { RETRY_INTERVAL };
         tokio::select! {
             () = host.member.stop.cancelled() => return,
@@ -187,6 +192,9 @@ async fn stop_unwanted(
 
 /// Updates the settings of the running replicas. Does not wait, unlike stopping and starting replicas.
 fn configure(host: &ShardHost, map: &ClusterMap, wanted: &BTreeMap<GroupId, WantedReplica>) {
+    let left = map.placed().filter(|placed| !placed.collection.record.former_nodes.is_empty());
+    let left = left.map(|placed| (placed.shard.group, former::awaited(map, &placed.collection.record)));
+    host.factory.mst_router.set_former(left.collect());
     for (running, wanting) in
         wanted.iter().filter_map(|(group, wanting)| Some((host.member.shards.get(*group)?, wanting)))
     {

@@ -13,6 +13,7 @@ pub mod collection;
 pub mod description;
 mod error;
 pub mod formats;
+pub mod former;
 mod layout;
 pub mod limits;
 pub mod map;

@@ -3,7 +3,7 @@
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, apply, moves};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, apply, former, moves};
 use odgm_shard_server::replication::ShardState;
 use odgm_transport::link::{PeerId, RpcError};
 use uuid::Uuid;
@@ -54,6 +54,9 @@ async fn execute(
         }
         NodeRequest::PreferReplica { group, replica } => {
             system.change_if(|map| Ok((transaction::prefer_replica(map, group, replica), ()))).await?;
+        }
+        NodeRequest::Released { collections, revision } => {
+            system.change_if(|map| Ok((former::confirm(map, from, &collections, revision), ()))).await?;
         }
         NodeRequest::RenewIncarnation { group, incarnation } => {
             let next = *Uuid::new_v4().as_bytes();

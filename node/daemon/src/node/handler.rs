@@ -22,6 +22,7 @@ use crate::health::assembly;
 use crate::member::system_requests;
 use crate::membership::bootstrap;
 use crate::peers::messages::{Hello, NodeReply, NodeRequest};
+use crate::shards::unordered;
 use crate::{consistency, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.
@@ -121,8 +122,10 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::CreateCollections { .. }
         | NodeRequest::KeepReplica { .. }
         | NodeRequest::PreferReplica { .. }
+        | NodeRequest::Released { .. }
         | NodeRequest::RenewIncarnation { .. }
         | NodeRequest::Records => system_requests::answer(&context.member, NodeId(from.0), request).await,
+        NodeRequest::AdoptUnordered { group, keys } => unordered::adopt(&context.member, group, keys),
         NodeRequest::IsRemoved { group, replica } => match context.member.raft(group) {
             Some(raft) if raft.is_without(replica) => NodeReply::Done,
             _ => NodeReply::Refused(

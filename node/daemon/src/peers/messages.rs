@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ObjectKey, ReplicaId};
 use odgm_shard_server::cluster::description::CollectionDefinition;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::Votes;
@@ -92,6 +92,22 @@ pub(crate) enum NodeRequest {
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
+    },
+    /// Confirms that the sender has no replica of these collections outside their placement. Sent to the node that
+    /// serves the system shard.
+    Released {
+        /// The collections.
+        collections: Vec<CollectionName>,
+        /// The revision of the sender's records.
+        revision: u64,
+    },
+    /// Has the receiver's replica report captured keys of unknown order, because the sender's has ended. Earlier versions
+    /// do not support it.
+    AdoptUnordered {
+        /// The group.
+        group: GroupId,
+        /// The keys.
+        keys: Vec<ObjectKey>,
     },
     /// A step of a consistency check.
     Consistency {
@@ -233,7 +249,7 @@ impl Rpc for NodeRequest {
             NodeRequest::Report { .. } | NodeRequest::Applications | NodeRequest::Clients => {
                 (Class::Log, REPORT_TIMEOUT)
             }
-            NodeRequest::Losses { .. } => (Class::Log, REQUEST_TIMEOUT),
+            NodeRequest::Losses { .. } | NodeRequest::AdoptUnordered { .. } => (Class::Log, REQUEST_TIMEOUT),
             _ => (Class::Control, REQUEST_TIMEOUT),
         }
     }

@@ -25,8 +25,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay before a copy starts again.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// Interval at which an absent node is looked for, and the time that it then gets to pass on its entries.
-const RETURN_DELAY: Duration = Duration::from_secs(5);
 
 struct Sender {
     repartitions: Arc<Repartitions>,
@@ -48,7 +46,6 @@ pub(super) async fn run(
         ShardAddress { collection: running.collection.clone(), partition: running.partition, partitions };
     let receivers = target.shards.iter().map(|_| AtomicUsize::new(0)).collect();
     let sender = Sender { repartitions, running, old, target, receivers };
-    sender.await_former_replicas().await;
     loop {
         let Err(reason) = sender.copy().await;
         let ShardAddress { collection, partition, .. } = &sender.old;
@@ -59,24 +56,6 @@ pub(super) async fn run(
 }
 
 impl Sender {
-    /// Waits for the divergent replicas that were drained while they were unreachable. Their writes can reach only the old
-    /// partition.
-    async fn await_former_replicas(&self) {
-        let Some(mst) = &self.running.replica.mst else { return };
-        while let Some(node) = mst.absent_former_node() {
-            let name = self.repartitions.member.records().name_of(node);
-            let problem = format!(
-                "waiting for {name}, which was drained while unreachable and may have newer values; reconnect or remove it"
-            );
-            self.report(|sending| sending.problem = Some(problem));
-            tokio::time::sleep(RETURN_DELAY).await;
-        }
-        // A replica that has returned sends its entries meanwhile.
-        if self.running.sending.lock().unpoisoned().is_some() {
-            tokio::time::sleep(RETURN_DELAY).await;
-        }
-    }
-
     async fn copy(&self) -> Result<Infallible, String> {
         let (state, tracker) = (self.running.replica.state.clone(), self.running.tracker.clone());
         let (old, partitions) = (self.old.clone(), self.target.shards.len() as u32);

@@ -35,7 +35,6 @@ pub(super) async fn subscribe(
         .collect();
     let has_last_values = captures.values().flatten().any(|capture| capture.series.is_none());
     host.member.liveness.set_forwards_samples(has_last_values && map.nodes.len() > 1);
-    host.member.liveness.set_members(map.nodes.keys().copied().collect());
     // A replica that is moving away may still be serving.
     let is_here = |group| wanted.contains_key(&group) || host.member.shards.get(group).is_some();
     for placed in map.placed().filter(|placed| is_here(placed.shard.group)) {
@@ -49,12 +48,10 @@ pub(super) async fn subscribe(
         partitions: placed.partitions,
         captures: captures.get(placed.name).cloned().unwrap_or_default(),
     });
-    let (replicas, routing) = (replicas.collect::<Vec<_>>(), host.clone());
+    let (replicas, host) = (replicas.collect::<Vec<_>>(), host.clone());
     let routed = tokio::task::spawn_blocking(move || {
-        let routed = routing.captures.route(&replicas);
+        let routed = host.captures.route(&replicas);
         routed.inspect_err(|error| tracing::warn!(%error, "failed to subscribe to captured keys")).is_ok()
     });
-    let is_routed = routed.await.unwrap_or(false);
-    host.captures.retain_collections(|name| map.collections.contains_key(name));
-    is_routed
+    routed.await.unwrap_or(false)
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_server::cluster::map::Revised;
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
 use odgm_transport::link::PeerId;
 
@@ -45,6 +46,24 @@ pub(super) async fn stop_when_released(
     host.member.shards.remove(group);
     host.member.shards.to_delete().insert((group, running.record.replica));
     true
+}
+
+/// Has this node removed from the [former nodes](odgm_shard_server::cluster::former) of the collections whose unassigned
+/// replicas have stopped. Returns `false` if a retry is needed.
+pub(super) async fn confirm_release(host: &ShardHost, map: &ClusterMap) -> bool {
+    let shards = &host.member.shards;
+    let is_released = |shard: &ShardRecord| {
+        !shards.not_released().contains_key(&shard.group)
+            && shards.get(shard.group).is_none_or(|running| shard.replicas.contains(&running.record))
+    };
+    let released = map.collections.iter().filter(|(_, Revised { record, .. })| {
+        record.former_nodes.contains(&host.member.node) && record.shards.iter().all(is_released)
+    });
+    let collections = Vec::from_iter(released.map(|(name, _)| name.clone()));
+    collections.is_empty()
+        || ask_system_shard(&host.member, NodeRequest::Released { collections, revision: map.revision })
+            .await
+            .is_ok()
 }
 
 /// Deletes the marked replicas from the log and the disk. Returns `false` if a retry is needed.

@@ -1,6 +1,6 @@
 //! Sends and receives the statuses, and runs the rounds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -39,7 +39,6 @@ pub struct Liveness {
     pub(super) clocks: Mutex<Clocks>,
     /// Whether samples of captured keys may pass this node.
     pub(super) ticks: watch::Sender<bool>,
-    members: Mutex<BTreeSet<NodeId>>,
     /// The wall clock of the runtime, once the rounds have begun.
     wall_clock: OnceLock<fn() -> u64>,
 }
@@ -55,18 +54,8 @@ impl Liveness {
             stalls: Mutex::default(),
             clocks: Mutex::default(),
             ticks: watch::Sender::new(false),
-            members: Mutex::default(),
             wall_clock: OnceLock::new(),
         })
-    }
-
-    /// Sets the nodes of the cluster, whether or not they are reachable.
-    pub fn set_members(&self, members: BTreeSet<NodeId>) {
-        *self.members.lock().unpoisoned() = members;
-    }
-
-    pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        self.members.lock().unpoisoned().contains(&node)
     }
 
     /// Returns the last status of each node.

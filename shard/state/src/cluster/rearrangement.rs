@@ -4,6 +4,7 @@ use odgm_shard_protocol::object::{CollectionName, NodeId, Partition};
 
 use crate::cluster::balance::{self, Load, Move};
 use crate::cluster::error::Refused;
+use crate::cluster::former;
 use crate::cluster::map::ClusterMap;
 use crate::cluster::placement::place;
 use crate::cluster::records::{self, Counters, txn};
@@ -63,7 +64,8 @@ impl<'a> Rearrangement<'a> {
             }
         }
         self.even_serving(&mut settled);
-        for (name, collection) in &settled.collections {
+        for (name, collection) in &mut settled.collections {
+            former::note(&self.map.collections[name].record, &mut collection.record, &self.nodes);
             if collection.record != self.map.collections[name].record {
                 checks.push(records::unchanged(records::collection_key(name), Some(collection.revision)));
                 then.push(records::put(records::collection_key(name), &collection.record));

@@ -137,6 +137,9 @@ pub struct CollectionRecord {
     /// then have a mark or a deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_permanent_samples: bool,
+    /// The [nodes with former replicas](super::former). If an older version omits them, they are not awaited.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_nodes: BTreeSet<NodeId>,
     /// The files that have described the collection. If an older version omits them, differences are only reported.
     #[serde(default, skip_serializing_if = "AppliedFiles::is_empty")]
     pub(super) applied: AppliedFiles,

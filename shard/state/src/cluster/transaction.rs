@@ -141,6 +141,7 @@ pub(super) fn create(
         ancestors: Vec::new(),
         changed_retentions: Default::default(),
         has_permanent_samples: false,
+        former_nodes: Default::default(),
         storage: *storage,
         partition_by: *partition_by,
     };

@@ -1,11 +1,11 @@
 //! Decides from the reports of the replicas whether a phase of a repartition is complete. Pure functions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::map::Revised;
 use odgm_shard_server::cluster::repartition::Phase;
-use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, Replication, ShardRecord};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, Replication, ShardRecord, former};
 use odgm_shard_server::state::Mode;
 
 use crate::repartition::messages::ReplicaProgress;
@@ -21,6 +21,7 @@ pub(super) struct Survey<'a> {
     /// The revision of the collection's record.
     revision: u64,
     is_divergent: bool,
+    former_nodes: BTreeSet<NodeId>,
     old: &'a [ShardRecord],
     new: &'a [ShardRecord],
     reports: BTreeMap<GroupId, Vec<ReplicaProgress>>,
@@ -38,7 +39,17 @@ impl<'a> Survey<'a> {
         let (own, other) = (&record.shards[..], &running.shards[..]);
         let (old, new) = if running.phase < Phase::Switched { (own, other) } else { (other, own) };
         let is_divergent = matches!(record.spec.replication, Replication::Mst | Replication::Eventual);
-        Some(Survey { map, phase: running.phase, revision: *revision, is_divergent, old, new, reports })
+        let former_nodes = former::awaited(map, record);
+        Some(Survey {
+            map,
+            phase: running.phase,
+            revision: *revision,
+            is_divergent,
+            former_nodes,
+            old,
+            new,
+            reports,
+        })
     }
 
     pub(super) fn check_phase(&self) -> Checked {
@@ -99,6 +110,11 @@ impl<'a> Survey<'a> {
 
     /// Any divergent replica may have writes that no other has, so all must take part, and none may be leaving.
     fn check_all_replicas(&self) -> Checked {
+        if let Some(name) = self.former_nodes.first().map(|node| self.map.name_of(*node)) {
+            return Err(Some(format!(
+                "waiting for {name} to pass on the writes of its former replicas; if it is lost, remove it"
+            )));
+        }
         for shard in self.old.iter().chain(self.new).filter(|_| self.is_divergent) {
             let reports = self.of(shard);
             let absent =

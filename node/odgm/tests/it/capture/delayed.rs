@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use odgm_harness::{Cluster, Plane, Setup, Wires, eventually};
+use odgm_harness::{Cluster, Plane, Setup, Wires, eventually, stdout};
 use tokio::task::block_in_place;
 use zenoh::Session;
 
@@ -94,16 +94,23 @@ async fn a_repartition_waits_for_a_replica_that_was_drained_while_it_was_cut_off
     let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
     block_in_place(|| cluster.restart());
     let index = cluster.await_serving("fleet");
-    let (alone, other, name) = (&cluster[index], &cluster[(index + 1) % 3], format!("odgm-{index}"));
+    let (other, name) = (&cluster[(index + 1) % 3], format!("odgm-{index}"));
     let holds = |node: usize| cluster[node].shard("fleet").is_some();
     eventually("both replicas run", async || (0..3).filter(|node| holds(*node)).count() == 2).await;
     wires.cut_off(&[index]);
     eventually("the others serve", async || other.run(&["put", "fleet/light", "on"]).status.success()).await;
     eventually("it is drained", async || other.run(&["node", "drain", &name]).status.success()).await;
+    for next in [1, 2] {
+        cluster[(index + next) % 3].kill();
+        cluster[(index + next) % 3].launch();
+    }
+    let (alone, other) = (&cluster[index], &cluster[(index + 1) % 3]);
+    eventually("the others are back", async || other.run(&["put", "fleet/light", "on"]).status.success())
+        .await;
     let admin = session(other.endpoint()).await;
     eventually("the repartition waits", async || {
         ask(&admin, "odgm/@admin/collections/fleet?op=repartition;to=2", None).await;
-        other.done(&["collection", "describe", "fleet"]).contains(&format!("waiting for {name}"))
+        stdout(&other.run(&["collection", "describe", "fleet"])).contains(&format!("waiting for {name}"))
     })
     .await;
     alone.done(&["put", "fleet/door", "last"]);
@@ -111,4 +118,8 @@ async fn a_repartition_waits_for_a_replica_that_was_drained_while_it_was_cut_off
     wires.restore();
     block_in_place(|| other.done(&["collection", "repartition", "fleet", "2"]));
     await_last(&admin, "fleet/door").await;
+
+    // A node that has passed its writes on is not needed.
+    block_in_place(|| cluster[index].kill());
+    block_in_place(|| cluster[(index + 1) % 3].done(&["collection", "repartition", "fleet", "3"]));
 }

@@ -231,8 +231,37 @@ async fn a_sample_that_every_delays_in_a_split_is_reported_once_it_has_undone_a_
     eventually("the key is reported", async || is_listed(successor, "fleet/door")).await;
     block_in_place(|| successor.done(&["collection", "repartition", "fleet", "2"]));
     assert!(is_listed(successor, "fleet/door"));
-    successor.done(&["put", "fleet/door", "locked"]);
-    eventually("the warning ends", async || !is_listed(successor, "fleet/door")).await;
+    await_end_of_report(successor, "fleet/door").await;
+}
+
+/// A write just before a report passes to another replica does not end it.
+async fn await_end_of_report(node: &Node, key: &str) {
+    eventually("the warning ends", async || {
+        node.run(&["put", key, "locked"]).status.success() && !is_listed(node, key)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_passes_from_a_drained_node_to_a_replica_that_sees_the_next_write() {
+    let cluster = start("raft, replicas: 2");
+    let robot = session(cluster[0].endpoint()).await;
+    await_capture(&robot, "fleet").await;
+    let before = robot.new_timestamp();
+    cluster[0].done(&["put", "fleet/door", "by command"]);
+    // A shorter delay is usual.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    robot.put("fleet/door", "open").timestamp(before).await.unwrap();
+    let reporter = || cluster.iter().position(|node| reports(node, "fleet/door"));
+    eventually("the key is reported", async || reporter().is_some()).await;
+
+    let index = reporter().unwrap();
+    let (drained, other) = (&cluster[index], &cluster[(index + 1) % 3]);
+    block_in_place(|| other.done(&["node", "drain", &format!("odgm-{index}")]));
+    eventually("the report has left the node", async || !reports(drained, "fleet/door")).await;
+    assert!(is_listed(other, "fleet/door"));
+    other.done(&["put", "fleet/door", "by command"]);
+    eventually("the warning ends", async || !is_listed(other, "fleet/door")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,6 +57,8 @@ pub struct MstRouter {
     avoided: RwLock<BTreeSet<NodeId>>,
     /// The replicas that cannot serve: one of a node, or all of them.
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
+    /// The nodes that may still run a replica of a group outside its placement.
+    former: RwLock<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     pub(crate) liveness: Arc<Liveness>,
     /// The partitions that this node [holds](super::role), each with the node to hand it over to. They are held only
     /// while a supervisor receives this.
@@ -110,6 +112,7 @@ impl MstRouter {
             room: Room::default(),
             avoided: RwLock::default(),
             withdrawn: RwLock::default(),
+            former: RwLock::default(),
             liveness,
             held: watch::Sender::default(),
         })
@@ -162,6 +165,16 @@ impl MstRouter {
     pub(super) fn is_withdrawn(&self, node: NodeId, group: GroupId) -> bool {
         let withdrawn = self.withdrawn.read().unpoisoned();
         withdrawn.contains(&(node, None)) || withdrawn.contains(&(node, Some(group)))
+    }
+
+    /// Sets the [nodes with former replicas](crate::cluster::former) of each group.
+    pub fn set_former(&self, nodes: BTreeMap<GroupId, BTreeSet<NodeId>>) {
+        *self.former.write().unpoisoned() = nodes;
+    }
+
+    /// Returns whether one of them is unreachable.
+    pub(super) fn misses_former(&self, group: GroupId) -> bool {
+        self.former.read().unpoisoned().get(&group).into_iter().flatten().any(|node| !self.sees(*node))
     }
 
     pub(super) fn is_avoided(&self, node: NodeId) -> bool {

@@ -168,13 +168,6 @@ impl<R: Runtime> MstShard<R> {
         self.context.update_role();
     }
 
-    /// Returns a node that left the placement while it was unreachable, and still is. It may have writes that no other has.
-    pub fn absent_former_node(&self) -> Option<NodeId> {
-        let placed = self.context.others();
-        let cut_off = self.context.cut_off.lock().unpoisoned();
-        cut_off.unreachable().iter().copied().find(|node| placed.iter().all(|it| it.node != *node))
-    }
-
     pub(crate) fn others(&self) -> Vec<ReplicaRecord> {
         self.context.others()
     }

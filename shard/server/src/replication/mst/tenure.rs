@@ -58,11 +58,8 @@ impl MstContext {
         tenure.witnessed.take_if(|witnessed| !witnessed.correct(&mut holders, statuses.round()));
         holders.retain(|node| router.sees(*node) && !router.is_withdrawn(*node, self.group));
         let reachable = placement.iter().filter(|record| router.sees(record.node));
-        self.cut_off.lock().unpoisoned().update(
-            placement.iter().map(|record| record.node).filter(|node| !router.sees(*node)),
-            |node| !router.sees(node) && router.liveness.is_member(node),
-            (self.uptime)(),
-        );
+        let is_cut_off = reachable.clone().count() < placement.len() || router.misses_former(self.group);
+        self.cut_off.lock().unpoisoned().update(is_cut_off, (self.uptime)());
         let is_refilling = |node| statuses.is_refilling(node, self.group) == Some(true);
         let has_source = reachable.clone().map(|it| &it.node).chain(&holders).any(|it| !is_refilling(*it));
         let handicap = |node| Handicap {

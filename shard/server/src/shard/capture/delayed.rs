@@ -17,7 +17,8 @@ impl<R: Runtime> RequestHandler<R> {
     /// See [`ObjectShard::store_delayed_samples`](crate::shard::ObjectShard::store_delayed_samples).
     pub(in crate::shard) async fn store_delayed(&self, inbox: &CaptureInbox) {
         let Some((last, step)) = inbox.lock().backlog.last_delayed() else { return };
-        if inbox.role() == Role::Serving {
+        let is_serving = inbox.role() == Role::Serving;
+        if is_serving {
             // They would be dropped here, and the successor may have space.
             if self.admit_captured(&step) == Err(DropReason::DiskFull) {
                 return;
@@ -25,7 +26,14 @@ impl<R: Runtime> RequestHandler<R> {
             inbox.expedite_all();
         }
         let until = R::uptime() + LONGEST_WAIT;
-        while inbox.lock().backlog.holds_up_to(last) && R::uptime() < until {
+        while inbox.lock().backlog.holds_up_to(last) {
+            if R::uptime() >= until {
+                if is_serving {
+                    let collection = &inbox.collection;
+                    tracing::warn!(%collection, "timed out storing delayed samples; they are lost unless the next replica has them");
+                }
+                return;
+            }
             R::sleep(POLL_INTERVAL).await;
         }
     }

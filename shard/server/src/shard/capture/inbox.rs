@@ -108,7 +108,7 @@ pub struct CaptureInbox {
     /// Notified when a sample may have to be recovered, or a delete marked.
     pub(super) missed: Notify,
     pub(super) withdrawn: Withdrawn,
-    pub(super) unordered: Arc<Unordered>,
+    pub(super) unordered: Unordered,
     pub(super) probes: Probes,
     pub(super) deletes: RecentDeletes,
     pub(super) delete_marks: DeleteMarks,
@@ -139,7 +139,7 @@ impl CaptureInbox {
             filled: Notify::new(),
             missed: Notify::new(),
             withdrawn: Withdrawn::default(),
-            unordered: Arc::default(),
+            unordered: Unordered::default(),
             probes: Probes::default(),
             deletes: RecentDeletes::default(),
             delete_marks: DeleteMarks::default(),
@@ -287,6 +287,11 @@ impl CaptureInbox {
             |command, sample| liveness.is_some_and(|all| all.may_reorder(command, sample)),
             |sample| liveness.is_some_and(|all| all.may_have_delayed(sample)),
         );
+    }
+
+    /// Reports keys of unknown order in place of a replica that has ended.
+    pub fn adopt_unordered(&self, keys: Vec<ObjectKey>) {
+        self.unordered.adopt(keys, (self.now)().uptime);
     }
 
     /// See [`ShardState::last_cut_off`].

@@ -13,7 +13,7 @@ use super::earlier_names::Earlier;
 use super::inbox::advanced::Signal;
 use super::inbox::{Budgets, CaptureInbox};
 use super::publishers::{Published, Subject};
-use super::reports::{Doubted, FormerReplicas, UnorderedKeys};
+use super::reports::{OrphanedKeys, UnorderedKeys};
 use super::sample::{Arrival, DropReason};
 use super::withdrawn::Withdrawal;
 use crate::cluster::capture::Capture;
@@ -48,7 +48,7 @@ pub struct CaptureRouter {
     now: fn() -> Arrival,
     liveness: Option<Arc<Liveness>>,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
-    former: FormerReplicas,
+    orphaned: OrphanedKeys,
     /// By key expression, and whether it is a series.
     subscriptions: Mutex<BTreeMap<(String, bool), Subscription>>,
 }
@@ -89,7 +89,7 @@ impl CaptureRouter {
             now,
             liveness: None,
             inboxes: Mutex::default(),
-            former: FormerReplicas::default(),
+            orphaned: OrphanedKeys::default(),
             subscriptions: Mutex::default(),
         }
     }
@@ -126,13 +126,17 @@ impl CaptureRouter {
     /// Returns the collections with keys whose values may be outdated, because the order of a sample was unknown.
     pub fn unordered(&self) -> Vec<UnorderedKeys> {
         let (now, inboxes) = ((self.now)().uptime, self.inboxes.lock().unpoisoned());
-        let present = inboxes.values().filter(|inbox| inbox.is_capturing());
-        self.former.list(present.map(|inbox| Doubted::of(inbox, inbox.last_cut_off())), now)
+        self.orphaned.list(inboxes.values().filter(|inbox| inbox.is_capturing()), now)
     }
 
-    /// Forgets the reports of the collections that no longer exist.
-    pub fn retain_collections(&self, exists: impl Fn(&CollectionName) -> bool) {
-        self.former.retain(exists);
+    /// Returns those keys whose replica on this node has ended. Another should [adopt](CaptureInbox::adopt_unordered) them.
+    pub fn orphaned_keys(&self) -> Vec<(CollectionName, Vec<ObjectKey>)> {
+        self.orphaned.all((self.now)().uptime)
+    }
+
+    /// Forgets orphaned keys that were adopted, or whose collection no longer exists.
+    pub fn forget_orphaned(&self, collection: &CollectionName, keys: &[ObjectKey]) {
+        self.orphaned.forget(collection, keys);
     }
 
     /// Returns the inbox of a replica.
@@ -172,11 +176,7 @@ impl CaptureRouter {
         let mut former = std::mem::replace(&mut *self.inboxes.lock().unpoisoned(), inboxes);
         replicas.iter().for_each(|replica| drop(former.remove(&replica.group)));
         for inbox in former.values().filter(|inbox| inbox.is_capturing()) {
-            inbox.unordered.bequeath(|key| {
-                let mut heirs = routes.values().flat_map(|route| route.inboxes_of(key));
-                heirs.find(|heir| heir.collection == inbox.collection).map(|heir| heir.unordered.clone())
-            });
-            self.former.add(inbox, (self.now)().uptime);
+            self.orphaned.add(inbox, (self.now)().uptime);
             inbox.set_captures(&[]);
         }
         let mut subscriptions = self.subscriptions.lock().unpoisoned();

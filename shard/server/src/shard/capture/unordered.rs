@@ -4,7 +4,7 @@
 //! change, it reports the key, unless a further change soon makes the guess irrelevant.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
@@ -128,12 +128,13 @@ impl Unordered {
         }
     }
 
-    /// Moves the guessed keys to the replicas that own them from now on, as far as there are any.
-    pub(super) fn bequeath(&self, heir: impl Fn(&ObjectKey) -> Option<Arc<Unordered>>) {
-        let guessed = std::mem::take(&mut self.0.lock().unpoisoned().guessed);
-        for (key, since) in guessed {
-            heir(&key).as_deref().unwrap_or(self).insert(key, Doubt::Guess, since);
-        }
+    pub(super) fn take_guessed(&self) -> impl Iterator<Item = ObjectKey> + use<> {
+        std::mem::take(&mut self.0.lock().unpoisoned().guessed).into_keys()
+    }
+
+    /// Continues the report of another replica without a break.
+    pub(super) fn adopt(&self, keys: Vec<ObjectKey>, now: Duration) {
+        keys.into_iter().for_each(|key| self.insert(key, Doubt::Guess, now.saturating_sub(GRACE)));
     }
 
     /// Returns the first `count` keys to report, and the number of all. `cut_off` is when a replica was last unreachable.
