@@ -8,14 +8,13 @@ use std::collections::BTreeSet;
 use odgm_shard_protocol::object::{CollectionName, NodeId};
 
 use super::program::DIVERGENT_HAND_OVER;
-use super::rearrangement::is_divergent;
 use super::records::{self, txn};
 use super::{ClusterMap, CollectionRecord, NodeRecord};
 use crate::state::Operation;
 
-/// Lists the `members` that lose a replica in a change of the placement.
+/// Lists the `members` that lose a replica in a change of the placement of a divergent collection.
 pub(super) fn note(before: &CollectionRecord, after: &mut CollectionRecord, members: &[NodeRecord]) {
-    let shards = before.shards.iter().zip(&after.shards).filter(|_| is_divergent(before.spec.replication));
+    let shards = before.shards.iter().zip(&after.shards);
     let left =
         shards.flat_map(|(before, after)| before.replicas.iter().filter(|it| !after.replicas.contains(it)));
     after.former_nodes.extend(left.map(|replica| replica.node));

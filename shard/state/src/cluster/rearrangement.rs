@@ -65,7 +65,9 @@ impl<'a> Rearrangement<'a> {
         }
         self.even_serving(&mut settled);
         for (name, collection) in &mut settled.collections {
-            former::note(&self.map.collections[name].record, &mut collection.record, &self.nodes);
+            if is_divergent(collection.record.spec.replication) {
+                former::note(&self.map.collections[name].record, &mut collection.record, &self.nodes);
+            }
             if collection.record != self.map.collections[name].record {
                 checks.push(records::unchanged(records::collection_key(name), Some(collection.revision)));
                 then.push(records::put(records::collection_key(name), &collection.record));
