@@ -347,8 +347,7 @@ impl<R: Runtime> ObjectShard<R> {
         })
     }
 
-    /// Has a serving replica store the captured samples that `every` delays. Any replica waits up to a second until they
-    /// are stored, so that it can help to commit them.
+    /// Has a serving replica store the captured samples that `every` delays. Waits up to a second for that.
     pub async fn store_delayed_samples(&self) {
         if let Some(inbox) = self.handler.order.inbox() {
             self.handler.store_delayed(inbox).await;

@@ -9,7 +9,7 @@ use odgm_shard_server::cluster::formats::{self, check_new_member, common_formats
 use odgm_shard_server::cluster::moves::{self, PlacementLimits};
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::transaction::Refused;
-use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
+use odgm_shard_server::cluster::{ClusterMap, NodeRecord, former};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::Operation;
 use odgm_transport::link::PeerId;
@@ -89,7 +89,12 @@ pub(super) async fn finalize(admin: &Admin, system: &SystemShard) -> Result<Valu
 pub(super) async fn list(admin: &Admin, map: &ClusterMap) -> Vec<ListedNode> {
     let (me, peers) = (admin.member.node, admin.member.links.peers());
     let (survey, hellos) = tokio::join!(ReplicaSurvey::take(admin), hello_all(&admin.member.links));
-    let moving = survey.moving(map);
+    let mut moving = survey.moving(map);
+    // A move ends when its node has confirmed it, so that the node can then be switched off.
+    let unconfirmed = map.collections.values().flat_map(|it| former::awaited(map, &it.record));
+    for node in unconfirmed.filter(|node| survey.nodes.contains_key(node)) {
+        moving.entry(node).or_insert(1);
+    }
     let members = map.nodes.iter().map(|(id, known)| {
         let is_present = *id == me || peers.contains_key(&PeerId(id.0));
         ListedNode::member(map, &known.record, NodeState::of(&known.record, is_present))

@@ -12,6 +12,7 @@ use odgm_shard_server::supervision::{self, Supervisor};
 use tokio::task::JoinSet;
 
 use crate::member::Member;
+use crate::peers::messages::NodeRequest;
 
 /// How long a stopping node waits for leadership transfers. If the other nodes take longer or are also
 /// stopping, they elect a leader without it.
@@ -28,11 +29,21 @@ pub(crate) async fn transfer(
     supervision::transfer(raft, object, candidates.to_vec()).await
 }
 
+/// Stores the captured samples that `every` delays, in the partitions that this node serves.
+pub(crate) async fn store_delayed_samples(member: &Member) {
+    join_all(member.shards.all().iter().map(|(_, running)| running.object.store_delayed_samples())).await;
+}
+
 /// Hands over all partitions that this node serves or has agreed to serve, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(member: &Arc<Member>, supervisor: &Supervisor<CoreRuntime>) {
     let began = member.now();
-    // If all nodes stop at once, this is the last moment with a majority.
-    join_all(member.shards.all().iter().map(|(_, running)| running.object.store_delayed_samples())).await;
+    let records = member.records();
+    if records.collections.values().flat_map(|it| &it.record.capture).any(|capture| capture.every.is_some()) {
+        // If all nodes stop, this may be the last moment with a majority, also for the partitions of the others.
+        let peers = member.links.peers().into_keys();
+        let others = join_all(peers.map(|peer| member.links.ask(peer, &NodeRequest::StoreDelayedSamples)));
+        join(store_delayed_samples(member), others).await;
+    }
     join(supervisor.await_peers(), supervisor.await_refills()).await;
     let shards = member.shards.all();
     let retired = join_all(shards.iter().map(|(_, running)| running.object.retire()));

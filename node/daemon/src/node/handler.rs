@@ -19,7 +19,7 @@ use crate::admin::losses;
 use crate::clients::port::discovery;
 use crate::context::NodeContext;
 use crate::health::assembly;
-use crate::member::system_requests;
+use crate::member::{leadership, system_requests};
 use crate::membership::bootstrap;
 use crate::peers::messages::{Hello, NodeReply, NodeRequest};
 use crate::shards::unordered;
@@ -126,6 +126,10 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         | NodeRequest::RenewIncarnation { .. }
         | NodeRequest::Records => system_requests::answer(&context.member, NodeId(from.0), request).await,
         NodeRequest::AdoptUnordered { group, keys } => unordered::adopt(&context.member, group, keys),
+        NodeRequest::StoreDelayedSamples => {
+            leadership::store_delayed_samples(&context.member).await;
+            NodeReply::Done
+        }
         NodeRequest::IsRemoved { group, replica } => match context.member.raft(group) {
             Some(raft) if raft.is_without(replica) => NodeReply::Done,
             _ => NodeReply::Refused(

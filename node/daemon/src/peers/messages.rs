@@ -109,6 +109,9 @@ pub(crate) enum NodeRequest {
         /// The keys.
         keys: Vec<ObjectKey>,
     },
+    /// Has the receiver store the captured samples that it delays, because the sender is about to stop. Earlier versions
+    /// do not support it.
+    StoreDelayedSamples,
     /// A step of a consistency check.
     Consistency {
         /// The group.

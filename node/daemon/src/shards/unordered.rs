@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
 use odgm_shard_protocol::object::{GroupId, ObjectKey};
 use odgm_shard_server::cluster::{ClusterMap, ShardRecord};
 use odgm_transport::link::PeerId;
@@ -39,18 +40,18 @@ pub(super) async fn pass_on(host: &ShardHost, map: &ClusterMap) -> bool {
     complete
 }
 
-/// Returns whether a replica has adopted the keys. One on this node is preferred.
+/// Returns whether the keys were adopted, by a replica on this node or else by all reachable ones. Only one of those may
+/// have the values yet, and the others take their arrival for a new write.
 async fn offer(member: &Member, shard: &ShardRecord, keys: &[ObjectKey]) -> bool {
     if shard.replicas.iter().any(|replica| replica.node == member.node) {
         return adopt(member, shard.group, keys.to_vec()) == NodeReply::Done;
     }
-    let request = NodeRequest::AdoptUnordered { group: shard.group, keys: keys.to_vec() };
-    for replica in &shard.replicas {
-        if member.links.ask(PeerId(replica.node.0), &request).await.is_ok() {
-            return true;
-        }
-    }
-    false
+    let (request, peers) =
+        (NodeRequest::AdoptUnordered { group: shard.group, keys: keys.to_vec() }, member.links.peers());
+    let reachable =
+        shard.replicas.iter().map(|replica| PeerId(replica.node.0)).filter(|peer| peers.contains_key(peer));
+    let replies = join_all(reachable.map(|peer| member.links.ask(peer, &request))).await;
+    !replies.is_empty() && replies.iter().all(Result::is_ok)
 }
 
 /// Has this node's replica of a group report the keys.

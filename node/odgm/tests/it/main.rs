@@ -33,6 +33,7 @@ mod embedded;
 mod events;
 mod every_command;
 mod first_start;
+mod former_replicas;
 mod freeze;
 mod full_disk;
 mod handover;

@@ -2,23 +2,20 @@
 
 use std::time::Duration;
 
-use odgm_harness::{Cluster, Plane, Setup, Wires, eventually, stdout};
+use odgm_harness::{Cluster, Setup, eventually};
 use tokio::task::block_in_place;
 use zenoh::Session;
 
 use super::{put, text};
 use crate::zenoh_client::{ask, session, until};
 
-fn prepare(settings: &str) -> Cluster {
-    let spec =
-        format!("{{name: fleet, partitions: 1, capture: [{{keys: fleet/**, every: 1h}}], {settings}}}");
-    Cluster::prepare(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() })
-}
-
 fn start(kind: &str) -> Cluster {
-    let mut cluster = prepare(&format!("replication: {kind}"));
-    block_in_place(|| cluster.restart());
-    cluster
+    let spec = format!(
+        "{{name: fleet, partitions: 1, replication: {kind}, capture: [{{keys: fleet/**, every: 1h}}]}}"
+    );
+    block_in_place(|| {
+        Cluster::start(&Setup { settings: vec![format!("collections=[{spec}]")], ..Setup::default() })
+    })
 }
 
 /// Leaves the value `first` stored, and `last` delayed.
@@ -89,37 +86,13 @@ async fn a_transfer_and_a_stop_store_the_delayed_samples() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repartition_waits_for_a_replica_that_was_drained_while_it_was_cut_off() {
-    let mut cluster = prepare("replication: mst, replicas: 2");
-    let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
-    block_in_place(|| cluster.restart());
-    let index = cluster.await_serving("fleet");
-    let (other, name) = (&cluster[(index + 1) % 3], format!("odgm-{index}"));
-    let holds = |node: usize| cluster[node].shard("fleet").is_some();
-    eventually("both replicas run", async || (0..3).filter(|node| holds(*node)).count() == 2).await;
-    wires.cut_off(&[index]);
-    eventually("the others serve", async || other.run(&["put", "fleet/light", "on"]).status.success()).await;
-    eventually("it is drained", async || other.run(&["node", "drain", &name]).status.success()).await;
-    for next in [1, 2] {
-        cluster[(index + next) % 3].kill();
-        cluster[(index + next) % 3].launch();
+async fn the_delayed_samples_are_stored_if_the_leader_is_the_last_to_stop() {
+    let mut cluster = start("raft");
+    let leader = cluster.await_serving("fleet");
+    delay(&session(cluster[leader].endpoint()).await, "fleet/door").await;
+    for next in 1..=3 {
+        assert_eq!(block_in_place(|| cluster[(leader + next) % 3].terminate()), Some(0));
     }
-    let (alone, other) = (&cluster[index], &cluster[(index + 1) % 3]);
-    eventually("the others are back", async || other.run(&["put", "fleet/light", "on"]).status.success())
-        .await;
-    let admin = session(other.endpoint()).await;
-    eventually("the repartition waits", async || {
-        ask(&admin, "odgm/@admin/collections/fleet?op=repartition;to=2", None).await;
-        stdout(&other.run(&["collection", "describe", "fleet"])).contains(&format!("waiting for {name}"))
-    })
-    .await;
-    alone.done(&["put", "fleet/door", "last"]);
-
-    wires.restore();
-    block_in_place(|| other.done(&["collection", "repartition", "fleet", "2"]));
-    await_last(&admin, "fleet/door").await;
-
-    // A node that has passed its writes on is not needed.
-    block_in_place(|| cluster[index].kill());
-    block_in_place(|| cluster[(index + 1) % 3].done(&["collection", "repartition", "fleet", "3"]));
+    block_in_place(|| cluster.restart());
+    await_last(&session(cluster[leader].endpoint()).await, "fleet/door").await;
 }

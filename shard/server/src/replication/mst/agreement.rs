@@ -67,6 +67,12 @@ impl Agreement {
         self.retired = self.retired.max(self.floor);
     }
 
+    /// Keeps the floor until all replicas have exchanged what they have `now`. A former replica has taken part in no
+    /// exchange, and its entries can be older than any.
+    pub(super) fn hold(&mut self, now: u64) {
+        self.candidate = Some((0, now));
+    }
+
     /// Drops the unconfirmed floor after a placement change, because the new replicas were not consulted.
     pub(super) fn placement_changed(&mut self) {
         self.candidate = None;
@@ -89,6 +95,19 @@ mod tests {
         agreed.exchange_ended(B, 510, 102);
         agreed.advance(&others, 103);
         assert_eq!(agreed.floor, 101);
+    }
+
+    #[test]
+    fn a_held_floor_rises_after_two_further_exchanges() {
+        let (others, mut agreed) = (BTreeSet::from([B]), Agreement::default());
+        agreed.exchange_ended(B, 100, 100);
+        agreed.hold(101);
+        let floors = [102, 104, 106].map(|now| {
+            agreed.advance(&others, now);
+            agreed.exchange_ended(B, now + 1, now + 1);
+            agreed.floor
+        });
+        assert_eq!(floors, [0, 0, 103]);
     }
 
     #[test]

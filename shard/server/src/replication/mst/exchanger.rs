@@ -253,7 +253,11 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         if context.is_filled.swap(false, Ordering::SeqCst) {
             table.set_filled()?;
         }
+        // The last entries of a former replica can arrive just before it is no longer listed.
+        let has_former = context.router.has_former(context.group);
+        let had_former = context.had_former.swap(has_former, Ordering::SeqCst);
         match context.policy() {
+            ExchangePolicy::EachInterval if has_former || had_former => table.keep_tombstones(now),
             ExchangePolicy::EachInterval if context.is_placed() => {
                 let others = context.others().into_iter().map(|record| record.replica).collect();
                 table.collect_tombstones(&others, now)?;

@@ -172,6 +172,10 @@ impl MstRouter {
         *self.former.write().unpoisoned() = nodes;
     }
 
+    pub(super) fn has_former(&self, group: GroupId) -> bool {
+        self.former.read().unpoisoned().get(&group).is_some_and(|nodes| !nodes.is_empty())
+    }
+
     /// Returns whether one of them is unreachable.
     pub(super) fn misses_former(&self, group: GroupId) -> bool {
         self.former.read().unpoisoned().get(&group).into_iter().flatten().any(|node| !self.sees(*node))

@@ -17,22 +17,16 @@ impl<R: Runtime> RequestHandler<R> {
     /// See [`ObjectShard::store_delayed_samples`](crate::shard::ObjectShard::store_delayed_samples).
     pub(in crate::shard) async fn store_delayed(&self, inbox: &CaptureInbox) {
         let Some((last, step)) = inbox.lock().backlog.last_delayed() else { return };
-        let is_serving = inbox.role() == Role::Serving;
-        if is_serving {
-            // They would be dropped here, and the successor may have space.
-            if self.admit_captured(&step) == Err(DropReason::DiskFull) {
-                return;
-            }
-            inbox.expedite_all();
+        // On a full disk they would be dropped, and the successor may have space.
+        if inbox.role() != Role::Serving || self.admit_captured(&step) == Err(DropReason::DiskFull) {
+            return;
         }
+        inbox.expedite_all();
         let until = R::uptime() + LONGEST_WAIT;
         while inbox.lock().backlog.holds_up_to(last) {
             if R::uptime() >= until {
-                if is_serving {
-                    let collection = &inbox.collection;
-                    tracing::warn!(%collection, "timed out storing delayed samples; they are lost unless the next replica has them");
-                }
-                return;
+                let collection = &inbox.collection;
+                return tracing::warn!(%collection, "timed out storing delayed samples; they are lost unless the next replica has them");
             }
             R::sleep(POLL_INTERVAL).await;
         }

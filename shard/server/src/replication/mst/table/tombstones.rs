@@ -77,6 +77,12 @@ impl MstTable {
         self.agreed.have.get(&peer).copied().unwrap_or(0)
     }
 
+    /// Replaces [`MstTable::collect_tombstones`] while a replica outside the placement may still pass its entries on.
+    pub(in crate::replication::mst) fn keep_tombstones(&mut self, now: u64) {
+        let clock = self.tick(now);
+        self.agreed.hold(clock);
+    }
+
     /// Notifies the table that the placement changed.
     pub fn placement_changed(&mut self) {
         self.agreed.placement_changed();

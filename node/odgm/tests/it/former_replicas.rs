@@ -1,0 +1,89 @@
+//! An `mst` replica leaves the placement while its node is cut off. Its writes still arrive, and no deleted key returns.
+
+use std::time::Duration;
+
+use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually, stdout};
+use tokio::task::block_in_place;
+
+use crate::zenoh_client::{ask, session};
+
+/// Longer than two replicas take to agree on the removal of a tombstone.
+const AGREEMENT: Duration = Duration::from_secs(8);
+
+/// Returns a cluster in which the returned node has accepted a put and a delete alone, and was drained. The others have
+/// deleted a key since.
+async fn drained_while_cut_off() -> (Cluster, Wires, usize) {
+    let settings =
+        vec!["collections=[{name: fleet, partitions: 1, replication: mst, replicas: 2}]".to_owned()];
+    let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
+    let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
+    block_in_place(|| cluster.restart());
+    let index = cluster.await_serving("fleet");
+    let (alone, other) = (&cluster[index], &cluster[(index + 1) % 3]);
+    for key in ["fleet/deleted-here", "fleet/deleted-there"] {
+        alone.done(&["put", key, "x"]);
+    }
+    let has_both = |node: &&Node| node.shard("fleet").is_some_and(|shard| shard["digest"]["items"] == 2);
+    eventually("both replicas have the keys", async || cluster.iter().filter(has_both).count() == 2).await;
+
+    wires.cut_off(&[index]);
+    succeed(alone, &["put", "fleet/new", "x"]).await;
+    succeed(alone, &["delete", "fleet/deleted-here"]).await;
+    succeed(other, &["node", "drain", &format!("odgm-{index}")]).await;
+    succeed(other, &["delete", "fleet/deleted-there"]).await;
+    tokio::time::sleep(AGREEMENT).await;
+    (cluster, wires, index)
+}
+
+async fn succeed(node: &Node, arguments: &[&str]) {
+    eventually(&arguments.join(" "), async || node.run(arguments).status.success()).await;
+}
+
+async fn await_only_new_key(node: &Node) {
+    let client = session(node.endpoint()).await;
+    eventually("the writes of both sides hold", async || {
+        let found = ask(&client, "odgm/fleet/*/*", None).await.samples;
+        matches!(&found[..], [only] if only.key_expr().ends_with("/new"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repartition_waits_for_the_writes_of_a_former_replica_also_after_a_restart() {
+    let (mut cluster, wires, index) = drained_while_cut_off().await;
+    for next in [1, 2] {
+        cluster[(index + next) % 3].kill();
+        cluster[(index + next) % 3].launch();
+    }
+    let other = &cluster[(index + 1) % 3];
+    succeed(other, &["collection", "describe", "fleet"]).await;
+    let admin = session(other.endpoint()).await;
+    eventually("the repartition waits", async || {
+        ask(&admin, "odgm/@admin/collections/fleet?op=repartition;to=2", None).await;
+        stdout(&other.run(&["collection", "describe", "fleet"]))
+            .contains(&format!("waiting for odgm-{index}"))
+    })
+    .await;
+
+    wires.restore();
+    block_in_place(|| other.done(&["collection", "repartition", "fleet", "2"]));
+    await_only_new_key(other).await;
+
+    // A node that has passed its writes on is not needed.
+    cluster[index].kill();
+    block_in_place(|| cluster[(index + 1) % 3].done(&["collection", "repartition", "fleet", "3"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_replica_that_is_placed_again_brings_back_no_deleted_key() {
+    let (cluster, wires, index) = drained_while_cut_off().await;
+    let other = &cluster[(index + 1) % 3];
+    succeed(other, &["node", "undrain", &format!("odgm-{index}")]).await;
+    succeed(other, &["collection", "update", "fleet", "--replicas", "3"]).await;
+    wires.restore();
+    let is_settled =
+        |node: &Node| node.shard("fleet").is_some_and(|shard| shard["digest"]["tombstones"] == 0);
+    await_only_new_key(other).await;
+    eventually("the tombstones are removed", async || cluster.iter().all(is_settled)).await;
+    await_only_new_key(other).await;
+}
