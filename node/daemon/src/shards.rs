@@ -31,6 +31,7 @@ use odgm_shard_server::cluster::map::PlacedShard;
 use odgm_shard_server::cluster::program::RETAINED_SERIES;
 use odgm_shard_server::cluster::records::incarnation_bytes;
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, former};
+use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::shard::Retention;
 use tokio::task::{JoinError, JoinSet};
 
@@ -47,6 +48,7 @@ const MAX_STARTING: usize = 8;
 /// Reconciles the replicas with the records until the node stops.
 pub(crate) async fn follow(host: Arc<ShardHost>) {
     let Some(system) = host.member.system() else { return };
+    host.factory.mst_router.follow_records(system.raft.status());
     let mut map = system.map();
     let mut disk_is_known = false;
     while restore::before_reconcile(&host, &system).await {

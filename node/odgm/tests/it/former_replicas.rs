@@ -1,4 +1,5 @@
-//! An `mst` replica leaves the placement while its node is cut off. Its writes still arrive, and no deleted key returns.
+//! The placement of an `mst` replica changes while its node is cut off. Its writes still arrive, and no deleted key
+//! returns.
 
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use tokio::task::block_in_place;
 use crate::zenoh_client::{ask, session};
 
 /// Longer than two replicas take to agree on the removal of a tombstone.
-const AGREEMENT: Duration = Duration::from_secs(8);
+const AGREEMENT: Duration = Duration::from_secs(12);
 
-/// Returns a cluster in which the returned node has accepted a put and a delete alone, and was drained. The others have
-/// deleted a key since.
-async fn drained_while_cut_off() -> (Cluster, Wires, usize) {
+/// Returns a cluster in which the returned node is cut off, and the others have changed the placement with this command.
+/// Both sides have deleted a key since, and that node has added one.
+async fn changed_while_cut_off(replicas: usize, command: impl Fn(&str) -> String) -> (Cluster, Wires, usize) {
     let settings =
-        vec!["collections=[{name: fleet, partitions: 1, replication: mst, replicas: 2}]".to_owned()];
+        vec![format!("collections=[{{name: fleet, partitions: 1, replication: mst, replicas: {replicas}}}]")];
     let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
     let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
     block_in_place(|| cluster.restart());
@@ -24,13 +25,15 @@ async fn drained_while_cut_off() -> (Cluster, Wires, usize) {
         alone.done(&["put", key, "x"]);
     }
     let has_both = |node: &&Node| node.shard("fleet").is_some_and(|shard| shard["digest"]["items"] == 2);
-    eventually("both replicas have the keys", async || cluster.iter().filter(has_both).count() == 2).await;
+    eventually("all replicas have the keys", async || cluster.iter().filter(has_both).count() == replicas)
+        .await;
 
     wires.cut_off(&[index]);
     succeed(alone, &["put", "fleet/new", "x"]).await;
-    succeed(alone, &["delete", "fleet/deleted-here"]).await;
-    succeed(other, &["node", "drain", &format!("odgm-{index}")]).await;
+    succeed(other, &Vec::from_iter(command(&format!("odgm-{index}")).split(' '))).await;
+    succeed(other, &["put", "fleet/deleted-there", "y"]).await;
     succeed(other, &["delete", "fleet/deleted-there"]).await;
+    succeed(alone, &["delete", "fleet/deleted-here"]).await;
     tokio::time::sleep(AGREEMENT).await;
     (cluster, wires, index)
 }
@@ -50,7 +53,7 @@ async fn await_only_new_key(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repartition_waits_for_the_writes_of_a_former_replica_also_after_a_restart() {
-    let (mut cluster, wires, index) = drained_while_cut_off().await;
+    let (mut cluster, wires, index) = changed_while_cut_off(2, |node| format!("node drain {node}")).await;
     for next in [1, 2] {
         cluster[(index + next) % 3].kill();
         cluster[(index + next) % 3].launch();
@@ -76,7 +79,7 @@ async fn a_repartition_waits_for_the_writes_of_a_former_replica_also_after_a_res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_replica_that_is_placed_again_brings_back_no_deleted_key() {
-    let (cluster, wires, index) = drained_while_cut_off().await;
+    let (cluster, wires, index) = changed_while_cut_off(2, |node| format!("node drain {node}")).await;
     let other = &cluster[(index + 1) % 3];
     succeed(other, &["node", "undrain", &format!("odgm-{index}")]).await;
     succeed(other, &["collection", "update", "fleet", "--replicas", "3"]).await;
@@ -86,4 +89,16 @@ async fn a_former_replica_that_is_placed_again_brings_back_no_deleted_key() {
     await_only_new_key(other).await;
     eventually("the tombstones are removed", async || cluster.iter().all(is_settled)).await;
     await_only_new_key(other).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_only_replica_that_is_cut_off_accepts_the_deletes_of_one_that_was_added_meanwhile() {
+    let (cluster, wires, index) =
+        changed_while_cut_off(1, |_| "collection update fleet --replicas 2".to_owned()).await;
+    wires.restore();
+    let roots = || {
+        Vec::from_iter(cluster.iter().filter_map(|node| Some(node.shard("fleet")?["digest"]["root"].clone())))
+    };
+    eventually("the replicas are equal", async || matches!(&roots()[..], [one, other] if one == other)).await;
+    await_only_new_key(&cluster[index]).await;
 }

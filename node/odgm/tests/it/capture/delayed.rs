@@ -90,9 +90,11 @@ async fn the_delayed_samples_are_stored_if_the_leader_is_the_last_to_stop() {
     let mut cluster = start("raft");
     let leader = cluster.await_serving("fleet");
     delay(&session(cluster[leader].endpoint()).await, "fleet/door").await;
-    for next in 1..=3 {
+    for next in [1, 2] {
         assert_eq!(block_in_place(|| cluster[(leader + next) % 3].terminate()), Some(0));
     }
+    eventually("the leader has lost its majority", async || cluster[leader].served("fleet") == 0).await;
+    assert_eq!(block_in_place(|| cluster[leader].terminate()), Some(0));
     block_in_place(|| cluster.restart());
     await_last(&session(cluster[leader].endpoint()).await, "fleet/door").await;
 }

@@ -47,15 +47,16 @@ impl Agreement {
         self.have.get(&peer).is_some_and(|have| clock <= *have)
     }
 
-    /// Raises the floor as far as the other replicas of the placement allow. `now` is the local clock.
-    pub(super) fn advance(&mut self, others: &BTreeSet<ReplicaId>, now: u64) {
+    /// Raises the floor as far as the other replicas of the placement allow. `now` is the local clock. A candidate
+    /// waits for at least `delay`, in which the caller can [hold](Self::hold) the floor.
+    pub(super) fn advance(&mut self, others: &BTreeSet<ReplicaId>, now: u64, delay: u64) {
         let least = |times: &BTreeMap<ReplicaId, u64>| {
             others.iter().map(|other| times.get(other).copied().unwrap_or(0)).min().unwrap_or(now)
         };
         // Local writes are complete only up to `now`.
         let (complete, seen) = (least(&self.have).min(now), least(&self.seen));
         let (candidate, at) = *self.candidate.get_or_insert((complete, now));
-        if at <= seen {
+        if at <= seen && at.saturating_add(delay) <= now {
             self.raise(candidate);
             self.candidate = Some((complete, now));
         }
@@ -67,7 +68,7 @@ impl Agreement {
         self.retired = self.retired.max(self.floor);
     }
 
-    /// Keeps the floor until all replicas have exchanged what they have `now`. A former replica has taken part in no
+    /// Keeps the floor until all replicas have exchanged what they have `now`. A replica outside the placement takes part in no
     /// exchange, and its entries can be older than any.
     pub(super) fn hold(&mut self, now: u64) {
         self.candidate = Some((0, now));
@@ -91,10 +92,20 @@ mod tests {
         let others = BTreeSet::from([B]);
         let mut agreed = Agreement::default();
         agreed.exchange_ended(B, 500, 100);
-        agreed.advance(&others, 101);
+        agreed.advance(&others, 101, 0);
         agreed.exchange_ended(B, 510, 102);
-        agreed.advance(&others, 103);
+        agreed.advance(&others, 103, 0);
         assert_eq!(agreed.floor, 101);
+    }
+
+    #[test]
+    fn an_only_replica_raises_its_floor_only_to_a_time_that_is_as_old_as_the_delay() {
+        let mut agreed = Agreement::default();
+        let floors = [100, 103, 104, 900, 901].map(|now| {
+            agreed.advance(&BTreeSet::new(), now, 4);
+            agreed.floor
+        });
+        assert_eq!(floors, [0, 0, 100, 104, 104]);
     }
 
     #[test]
@@ -103,7 +114,7 @@ mod tests {
         agreed.exchange_ended(B, 100, 100);
         agreed.hold(101);
         let floors = [102, 104, 106].map(|now| {
-            agreed.advance(&others, now);
+            agreed.advance(&others, now, 0);
             agreed.exchange_ended(B, now + 1, now + 1);
             agreed.floor
         });
@@ -115,18 +126,18 @@ mod tests {
         let others = BTreeSet::from([B, C]);
         let mut agreed = Agreement::default();
         agreed.exchange_ended(B, 100, 101);
-        agreed.advance(&others, 110);
+        agreed.advance(&others, 110, 0);
         assert_eq!(agreed.floor, 0, "no exchange with C yet");
         agreed.exchange_ended(C, 120, 121);
         agreed.exchange_ended(B, 130, 131);
-        agreed.advance(&others, 140);
-        agreed.advance(&others, 141);
+        agreed.advance(&others, 140, 0);
+        agreed.advance(&others, 141, 0);
         assert_eq!(agreed.floor, 0, "no peer has seen the state that was complete at 140");
         agreed.exchange_ended(B, 150, 151);
-        agreed.advance(&others, 152);
+        agreed.advance(&others, 152, 0);
         assert_eq!(agreed.floor, 0);
         agreed.exchange_ended(C, 160, 161);
-        agreed.advance(&others, 162);
+        agreed.advance(&others, 162, 0);
         assert_eq!(agreed.floor, 120);
     }
 }

@@ -58,8 +58,8 @@ pub(super) struct MstContext {
     pub(super) status: watch::Sender<ShardStatus>,
     pub(super) tenure: Mutex<Tenure>,
     pub(super) cut_off: Mutex<CutOff>,
-    /// Whether the group had a former replica at the last maintenance.
-    pub(super) had_former: AtomicBool,
+    /// Whether the group may have had a replica outside the placement at the last maintenance.
+    pub(super) was_unsure: AtomicBool,
     pub(super) uptime: fn() -> Duration,
     /// Whether all nodes of the cluster know the hand-over.
     pub(super) may_hand_over: AtomicBool,

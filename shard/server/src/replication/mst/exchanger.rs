@@ -254,13 +254,13 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
             table.set_filled()?;
         }
         // The last entries of a former replica can arrive just before it is no longer listed.
-        let has_former = context.router.has_former(context.group);
-        let had_former = context.had_former.swap(has_former, Ordering::SeqCst);
+        let is_unsure = context.router.may_have_unplaced(context.group);
+        let was_unsure = context.was_unsure.swap(is_unsure, Ordering::SeqCst);
         match context.policy() {
-            ExchangePolicy::EachInterval if has_former || had_former => table.keep_tombstones(now),
+            ExchangePolicy::EachInterval if is_unsure || was_unsure => table.keep_tombstones(now),
             ExchangePolicy::EachInterval if context.is_placed() => {
                 let others = context.others().into_iter().map(|record| record.replica).collect();
-                table.collect_tombstones(&others, now)?;
+                table.collect_tombstones_after(ntp64(context.router.notice_time()), &others, now)?;
             }
             ExchangePolicy::EachInterval => {}
             ExchangePolicy::OnReconnect { retain } => {

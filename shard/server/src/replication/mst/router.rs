@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::liveness::Liveness;
 use crate::replication::Room;
+use crate::replication::ShardStatus;
 use crate::{Error, Result};
 
 /// First byte of every message of this module on a link.
@@ -24,6 +25,8 @@ pub const MST_MESSAGE: u8 = 3;
 
 /// Capacity of a replica's message queue.
 const QUEUE: usize = 256;
+/// Twice the time after which a silent link is closed.
+const NOTICE_TIME: Duration = Duration::from_secs(4);
 /// Size of the header: family, group, target and sender.
 const HEADER_BYTES: usize = 1 + 3 * 8;
 
@@ -59,6 +62,8 @@ pub struct MstRouter {
     withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
     /// The nodes that may still run a replica of a group outside its placement.
     former: RwLock<BTreeMap<GroupId, BTreeSet<NodeId>>>,
+    /// The status of this node's replica of the cluster's records, if the placements come from those.
+    records: RwLock<Option<watch::Receiver<ShardStatus>>>,
     pub(crate) liveness: Arc<Liveness>,
     /// The partitions that this node [holds](super::role), each with the node to hand it over to. They are held only
     /// while a supervisor receives this.
@@ -113,6 +118,7 @@ impl MstRouter {
             avoided: RwLock::default(),
             withdrawn: RwLock::default(),
             former: RwLock::default(),
+            records: RwLock::default(),
             liveness,
             held: watch::Sender::default(),
         })
@@ -172,11 +178,28 @@ impl MstRouter {
         *self.former.write().unpoisoned() = nodes;
     }
 
-    pub(super) fn has_former(&self, group: GroupId) -> bool {
-        self.former.read().unpoisoned().get(&group).is_some_and(|nodes| !nodes.is_empty())
+    /// Sets the status of this node's replica of the cluster's records. Without a leader, it can miss changes of placements.
+    pub fn follow_records(&self, status: watch::Receiver<ShardStatus>) {
+        *self.records.write().unpoisoned() = Some(status);
     }
 
-    /// Returns whether one of them is unreachable.
+    /// Returns whether a group may have a replica outside the placement that this node knows: a former or a new one.
+    pub(super) fn may_have_unplaced(&self, group: GroupId) -> bool {
+        let is_behind = |status: &watch::Receiver<ShardStatus>| {
+            let ShardStatus { serving, voters, .. } = status.borrow().clone();
+            serving.is_none()
+                || 2 * voters.iter().filter(|(_, node)| self.sees(*node)).count() <= voters.len()
+        };
+        self.former.read().unpoisoned().get(&group).is_some_and(|nodes| !nodes.is_empty())
+            || self.records.read().unpoisoned().as_ref().is_some_and(is_behind)
+    }
+
+    /// Returns how long [`MstRouter::may_have_unplaced`] can lag behind the facts.
+    pub(super) fn notice_time(&self) -> Duration {
+        if self.records.read().unpoisoned().is_some() { NOTICE_TIME } else { Duration::ZERO }
+    }
+
+    /// Returns whether a node with a former replica is unreachable.
     pub(super) fn misses_former(&self, group: GroupId) -> bool {
         self.former.read().unpoisoned().get(&group).into_iter().flatten().any(|node| !self.sees(*node))
     }

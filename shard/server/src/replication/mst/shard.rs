@@ -118,7 +118,7 @@ impl<R: Runtime> MstShard<R> {
             may_hand_over: AtomicBool::new(false),
             copies: Mutex::default(),
             cut_off: Mutex::default(),
-            had_former: AtomicBool::new(false),
+            was_unsure: AtomicBool::new(false),
             uptime: R::uptime,
             is_filled: AtomicBool::new(false),
             pending_exchanges: Mutex::default(),

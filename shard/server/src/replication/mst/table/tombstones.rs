@@ -43,6 +43,16 @@ impl MstTable {
     /// # Errors
     /// Fails if the data layer fails; the replica must then stop.
     pub fn collect_tombstones(&mut self, others: &BTreeSet<ReplicaId>, now: u64) -> Result<u64> {
+        self.collect_tombstones_after(0, others, now)
+    }
+
+    /// Like [`MstTable::collect_tombstones`], for those that this replica has had for `delay`, NTP64.
+    pub(in crate::replication::mst) fn collect_tombstones_after(
+        &mut self,
+        delay: u64,
+        others: &BTreeSet<ReplicaId>,
+        now: u64,
+    ) -> Result<u64> {
         self.check()?;
         if self.tombstones == 0 {
             return Ok(0);
@@ -50,7 +60,7 @@ impl MstTable {
         let clock = self.tick(now);
         let mut agreed = self.agreed.clone();
         let nobody = BTreeSet::new();
-        agreed.advance(if planted(Bug::ForgetTombstone) { &nobody } else { others }, clock);
+        agreed.advance(if planted(Bug::ForgetTombstone) { &nobody } else { others }, clock, delay);
         self.remove(agreed)
     }
 
@@ -77,7 +87,7 @@ impl MstTable {
         self.agreed.have.get(&peer).copied().unwrap_or(0)
     }
 
-    /// Replaces [`MstTable::collect_tombstones`] while a replica outside the placement may still pass its entries on.
+    /// Replaces [`MstTable::collect_tombstones`] while a replica outside the placement may have entries that it has not passed on.
     pub(in crate::replication::mst) fn keep_tombstones(&mut self, now: u64) {
         let clock = self.tick(now);
         self.agreed.hold(clock);
