@@ -17,6 +17,7 @@ mod key_index;
 mod party;
 mod probes;
 mod resumed;
+mod shared_keys;
 mod sockets;
 mod state;
 pub(crate) mod subscriptions;

@@ -265,7 +265,15 @@ impl Shared {
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
             Outcome::Opened { ack, initial_sns: [_, initial_sn], .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));
-                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format, initial_sn })
+                Some(Party {
+                    id: ack.zid,
+                    mode: ack.whatami,
+                    address,
+                    user: None,
+                    format,
+                    initial_sn,
+                    lease: None,
+                })
             }
             _ => None,
         };

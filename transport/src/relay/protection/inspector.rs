@@ -15,6 +15,7 @@ use super::gossip::{self, Neighbors};
 use super::key_ids::{self, KeyIds, Renewal};
 use super::party::Party;
 use super::probes::Probed;
+use super::shared_keys::SharedKeys;
 use super::state::Protection;
 use super::subscriptions::Subscriber;
 use super::tokens::Tokens;
@@ -42,6 +43,7 @@ pub(super) struct Inspector<'a> {
 pub(super) struct Direction {
     ids: KeyIds,
     neighbors: Neighbors,
+    pub(super) shared_keys: SharedKeys,
     pub(super) asks_for_tokens: bool,
 }
 
@@ -76,7 +78,12 @@ impl<'a> Inspector<'a> {
     ) -> Option<Vec<NetworkMessage>> {
         state.ids.record(message);
         self.branches.lock().unpoisoned()[0].record(message);
-        self.subscriber.lock().unpoisoned().received(message);
+        let mut subscriber = self.subscriber.lock().unpoisoned();
+        if let NetworkBody::Declare(declare) = message {
+            state.shared_keys.add(|| subscriber.key_without_id(&declare.body));
+        }
+        subscriber.received(message);
+        drop(subscriber);
         // Applications also assign ids to their publishers, which look unused.
         self.renew(&state.ids, |is_node| match is_node || self.party.mode == WhatAmI::Router {
             true => state.ids.renewal(is_node),
@@ -123,6 +130,19 @@ impl<'a> Inspector<'a> {
             }
             _ => None,
         }
+    }
+
+    /// Returns what zenoh must receive before the end of the connection to free its [shared keys](super::shared_keys). A
+    /// node has too many, and its connections rarely end.
+    pub(super) fn last_declarations(&self, state: &mut Direction) -> Vec<NetworkMessage> {
+        if self.is_node() {
+            return Vec::new();
+        }
+        let subscriber = self.subscriber.lock().unpoisoned();
+        let last = messages(state.shared_keys.take(|id| subscriber.is_free(*id)));
+        let [received, _] = &mut *self.branches.lock().unpoisoned();
+        last.iter().for_each(|message| received.record(&message.body));
+        last
     }
 
     pub(super) fn holds_withdrawals(&self) -> bool {

@@ -133,6 +133,24 @@ impl Subscriber {
         }
     }
 
+    /// Returns the key that a message leaves in use without an id of the party. Call it before [`Subscriber::received`].
+    pub(super) fn key_without_id(&self, message: &DeclareBody) -> Option<String> {
+        let keys = match message {
+            _ if self.incomplete.is_some() => return None,
+            DeclareBody::UndeclareKeyExpr(key) => return self.theirs.get(&key.id).cloned(),
+            DeclareBody::DeclareSubscriber(it) => &it.wire_expr,
+            DeclareBody::DeclareQueryable(it) => &it.wire_expr,
+            DeclareBody::DeclareToken(it) => &it.wire_expr,
+            _ => return None,
+        };
+        keys.has_suffix().then(|| self.resolve(keys, Mapping::Sender))?
+    }
+
+    /// Returns whether the party is known not to use an id.
+    pub(super) fn is_free(&self, id: ExprId) -> bool {
+        self.incomplete.is_none() && !self.theirs.contains_key(&id)
+    }
+
     /// `party` is the mapping that refers to the ids of the party. An id whose key is not known has an empty one.
     fn resolve(&self, keys: &WireExpr<'_>, party: Mapping) -> Option<String> {
         let ids = if keys.mapping == party { &self.theirs } else { &self.ours };
