@@ -1,4 +1,4 @@
-//! The placement of an `mst` replica changes while its node is cut off. Its writes still arrive, and no deleted key
+//! The placement of a replica changes while its node is cut off. Its writes still arrive, and in `mst` no deleted key
 //! returns.
 
 use std::time::Duration;
@@ -14,8 +14,16 @@ const AGREEMENT: Duration = Duration::from_secs(12);
 /// Returns a cluster in which the returned node is cut off, and the others have changed the placement with this command.
 /// Both sides have deleted a key since, and that node has added one.
 async fn changed_while_cut_off(replicas: usize, command: impl Fn(&str) -> String) -> (Cluster, Wires, usize) {
+    changed_with(replicas, "replication: mst", command).await
+}
+
+async fn changed_with(
+    replicas: usize,
+    mode: &str,
+    command: impl Fn(&str) -> String,
+) -> (Cluster, Wires, usize) {
     let settings =
-        vec![format!("collections=[{{name: fleet, partitions: 1, replication: mst, replicas: {replicas}}}]")];
+        vec![format!("collections=[{{name: fleet, partitions: 1, {mode}, replicas: {replicas}}}]")];
     let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
     let wires = Wires::between(&mut cluster, &[Plane::Cluster, Plane::Clients]);
     block_in_place(|| cluster.restart());
@@ -101,4 +109,15 @@ async fn an_only_replica_that_is_cut_off_accepts_the_deletes_of_one_that_was_add
     };
     eventually("the replicas are equal", async || matches!(&roots()[..], [one, other] if one == other)).await;
     await_only_new_key(&cluster[index]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_writes_of_a_former_eventual_replica_arrive_after_the_retention_with_a_warning() {
+    const WARNING: &str = "deleted keys may have returned";
+    let mode = "replication: eventual, tombstones: {retain: 3s}";
+    let (cluster, wires, index) = changed_with(2, mode, |node| format!("node drain {node}")).await;
+    assert!(!cluster.iter().any(|node| node.log().contains(WARNING)));
+    wires.restore();
+    succeed(&cluster[(index + 1) % 3], &["get", "fleet/new"]).await;
+    eventually("a node warns", async || cluster.iter().any(|node| node.log().contains(WARNING))).await;
 }

@@ -7,6 +7,7 @@ use odgm_storage::data::Durability;
 
 use super::item::Marks;
 use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, protocol_error, short};
+use super::options::ExchangePolicy;
 use super::table::{Merged, MstTable};
 use super::tree::{Fingerprint, Range};
 use crate::state::Change;
@@ -76,18 +77,23 @@ fn answer_request(
     Ok((response, changes))
 }
 
-/// Answers a replica outside the placement, which may only push its entries.
+/// Answers a replica that has left the placement, which may only push its entries.
 ///
 /// # Errors
 /// Same as [`answer`].
 pub(super) fn answer_non_member(
     table: &mut MstTable,
     request: &[u8],
+    policy: ExchangePolicy,
     now: u64,
 ) -> Result<(Bytes, Vec<Change>)> {
     match decode(request)? {
         Request::Inherit { entries } => {
-            let Merged { changes, .. } = table.inherit(entries, now, Durability::Now)?;
+            let Merged { changes, .. } = match policy {
+                ExchangePolicy::EachInterval => table.inherit(entries, now, Durability::Now)?,
+                // Tombstones were removed without waiting for the sender, so even its oldest entries can be the only copies.
+                ExchangePolicy::OnReconnect { .. } => table.take(entries, now, Durability::Now)?,
+            };
             Ok((encode(&Response::Given { held: 0 }), changes))
         }
         _ => Err(protocol_error("the sender is not a replica of this shard")),

@@ -21,7 +21,7 @@ use super::context::{MstContext, is_fatal};
 use super::exchange::Exchange;
 use super::message::{self, Request, Response};
 use super::options::ExchangePolicy;
-use super::table::Written;
+use super::table::{OldValues, Written};
 use super::traffic::Traffic;
 use crate::Result;
 use crate::cluster::ReplicaRecord;
@@ -250,6 +250,7 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         if context.placement_changed.swap(false, Ordering::SeqCst) {
             table.placement_changed();
         }
+        report_old_values(&context, table.old_values());
         if context.is_filled.swap(false, Ordering::SeqCst) {
             table.set_filled()?;
         }
@@ -271,6 +272,18 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+fn report_old_values(context: &MstContext, OldValues { taken, refused }: OldValues) {
+    let group = context.group;
+    if refused > 0 {
+        tracing::warn!(%group, values = refused, "discarded values of a former replica that are older than the deletions that this replica remembers");
+    }
+    // A refilling replica receives old values from replicas that have every deletion.
+    let was_full = || !context.is_filled.load(Ordering::SeqCst) && context.is_full(context.node());
+    if taken > 0 && context.policy() != ExchangePolicy::EachInterval && was_full() {
+        tracing::warn!(%group, values = taken, "received values that are older than tombstones.retain; deleted keys may have returned");
+    }
 }
 
 /// Rewrites this replica's keys with new deadlines after a wall-clock step, one page at a time so that client

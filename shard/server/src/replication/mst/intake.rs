@@ -136,11 +136,13 @@ pub(super) async fn listen<R: Runtime>(
             let mut table = answering.table.lock().unpoisoned();
             let now = answering.now::<R>(&mut table)?;
             let placed = answering.others().iter().any(|record| record.replica == sender);
-            let (answer, changes) = if placed {
+            if placed {
                 answering.check_free_space(&mut table, sender, &body);
+            }
+            let (answer, changes) = if placed && !is_inheritance {
                 answer::answer(&mut table, sender, &body, now)?
             } else {
-                answer::answer_non_member(&mut table, &body, now)?
+                answer::answer_non_member(&mut table, &body, answering.policy(), now)?
             };
             // The sender gives its entries to one replica only, which must pass them on.
             if is_inheritance && !planted(Bug::KeepInheritance) {

@@ -15,9 +15,13 @@ impl MstContext {
         self.router.liveness.statuses().is_refilling(node, self.group) == Some(false)
     }
 
+    pub(super) fn node(&self) -> NodeId {
+        NodeId(self.router.links().me().0)
+    }
+
     /// Returns whether this replica and another are full.
     pub(super) fn are_full(&self, other: ReplicaRecord) -> [bool; 2] {
-        [NodeId(self.router.links().me().0), other.node].map(|node| self.is_full(node))
+        [self.node(), other.node].map(|node| self.is_full(node))
     }
 
     /// Records a complete exchange on both sides. `before` is the result of [`MstContext::are_full`] at its start.

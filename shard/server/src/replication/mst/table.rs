@@ -56,6 +56,13 @@ pub struct Merged {
     pub left_out: u64,
 }
 
+/// The values that other replicas have sent, and that a removed tombstone may have covered.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct OldValues {
+    pub(super) taken: usize,
+    pub(super) refused: usize,
+}
+
 /// The conditions under which [`MstTable::merge`] takes the entries of a message.
 pub(super) struct Reception {
     /// Without free disk space, it applies deletions and skips values.
@@ -109,6 +116,7 @@ pub struct MstTable {
     /// Deadline adjustments pending after wall-clock steps, in order.
     moves: Vec<Move>,
     reception: Reception,
+    old_values: OldValues,
     /// Set when memory and disk may have diverged; every later call fails.
     broken: bool,
 }
@@ -150,6 +158,7 @@ impl MstTable {
             newest,
             moves: Vec::new(),
             reception: Reception { has_space: true, skipped: Arc::new(|_, _, _| {}) },
+            old_values: OldValues::default(),
             broken: false,
         })
     }
@@ -275,18 +284,30 @@ impl MstTable {
         Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }
 
-    /// Merges the entries of a replica that left the placement. The other replicas may have removed
+    /// Merges the entries of an `mst` replica that left the placement. The other replicas may have removed
     /// tombstones without it, so only entries newer than those tombstones are applied.
     ///
     /// # Errors
     /// Same as [`MstTable::merge`].
     pub fn inherit(&mut self, mut entries: Vec<Entry>, now: u64, durability: Durability) -> Result<Merged> {
-        self.check()?;
-        entries.retain(|entry| entry.stamp.time > self.agreed.dropped);
+        let view = self.storage.view();
+        for old in entries.extract_if(.., |entry| entry.stamp.time <= self.agreed.dropped) {
+            if old.value().is_some() && read_item(view.as_ref(), &old.slot)? < Some(old.item()) {
+                self.old_values.refused += 1;
+            }
+        }
+        drop(view);
         self.take(entries, now, durability)
     }
 
-    fn take(&mut self, entries: Vec<Entry>, now: u64, durability: Durability) -> Result<Merged> {
+    /// Returns the old values since the last call.
+    pub(super) fn old_values(&mut self) -> OldValues {
+        std::mem::take(&mut self.old_values)
+    }
+
+    /// Merges entries, however old they are.
+    pub(super) fn take(&mut self, entries: Vec<Entry>, now: u64, durability: Durability) -> Result<Merged> {
+        self.check()?;
         for entry in &entries {
             item::Slot::parse(&entry.slot)?;
         }
@@ -300,7 +321,9 @@ impl MstTable {
         edit.counters.log_time = edit.counters.log_time.max(now);
         for entry in entries {
             let deletion = entry.value().is_none().then(|| (entry.slot.clone(), entry.stamp.time));
+            let is_old_value = deletion.is_none() && entry.stamp.time <= self.agreed.dropped;
             let is_taken = edit.merge(entry)?;
+            self.old_values.taken += usize::from(is_taken && is_old_value);
             merged.taken += u64::from(is_taken);
             if let Some((slot, time)) = deletion.filter(|_| is_taken) {
                 self.reception.report(&slot, None, time)?;
