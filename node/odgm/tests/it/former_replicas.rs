@@ -111,13 +111,22 @@ async fn an_only_replica_that_is_cut_off_accepts_the_deletes_of_one_that_was_add
     await_only_new_key(&cluster[index]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_writes_of_a_former_eventual_replica_arrive_after_the_retention_with_a_warning() {
-    const WARNING: &str = "deleted keys may have returned";
+async fn returns_after_the_retention(replicas: usize, command: impl Fn(&str) -> String) {
     let mode = "replication: eventual, tombstones: {retain: 3s}";
-    let (cluster, wires, index) = changed_with(2, mode, |node| format!("node drain {node}")).await;
-    assert!(!cluster.iter().any(|node| node.log().contains(WARNING)));
+    let (cluster, wires, index) = changed_with(replicas, mode, command).await;
+    let warns = || cluster.iter().any(|node| node.log().contains("deleted keys may have returned"));
+    assert!(!warns());
     wires.restore();
     succeed(&cluster[(index + 1) % 3], &["get", "fleet/new"]).await;
-    eventually("a node warns", async || cluster.iter().any(|node| node.log().contains(WARNING))).await;
+    eventually("a node warns", async || warns()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_writes_of_a_former_eventual_replica_arrive_after_the_retention_with_a_warning() {
+    returns_after_the_retention(2, |node| format!("node drain {node}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_added_eventual_replica_warns_if_its_source_returns_after_the_retention() {
+    returns_after_the_retention(1, |_| "collection update fleet --replicas 2".to_owned()).await;
 }

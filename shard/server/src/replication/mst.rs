@@ -18,6 +18,7 @@ mod exchanger;
 mod intake;
 mod item;
 mod message;
+mod old_values;
 mod options;
 mod refill;
 mod restored;

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 
 pub(super) use self::removal::is_being_removed;
-use odgm_shard_protocol::object::ObjectId;
+use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 
-use super::item::{self, Body, Entry, Item, Kind};
+use super::item::{self, Body, Entry, Item, Kind, Slot};
 use super::tree::Delta;
 use crate::Result;
 use crate::runtime::unix_ms;
@@ -217,6 +217,14 @@ pub(super) struct Tombstones {
 pub(super) fn read_item(view: &dyn DataView, slot: &[u8]) -> Result<Option<Item>> {
     let row = view.get(Keyspace::Index, &item::item_key(slot))?;
     row.map(|row| layout::decode_record("item", &row)).transpose()
+}
+
+/// Returns whether the view has this entry, a newer one, or a newer deletion of its object.
+pub(super) fn is_superseded(view: &dyn DataView, entry: &Entry) -> Result<bool> {
+    let (Slot::Key(ObjectKey { object, .. }) | Slot::Object(object)) = Slot::parse(&entry.slot)?;
+    let deletion = read_item(view, &layout::head_key(&object))?;
+    Ok(read_item(view, &entry.slot)? >= Some(entry.item())
+        || deletion.is_some_and(|it| it.stamp >= entry.stamp))
 }
 
 /// Returns the entry for an item, reading its value from the view.

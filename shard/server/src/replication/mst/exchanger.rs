@@ -21,7 +21,7 @@ use super::context::{MstContext, is_fatal};
 use super::exchange::Exchange;
 use super::message::{self, Request, Response};
 use super::options::ExchangePolicy;
-use super::table::{OldValues, Written};
+use super::table::Written;
 use super::traffic::Traffic;
 use crate::Result;
 use crate::cluster::ReplicaRecord;
@@ -97,6 +97,8 @@ pub(super) async fn run<R: Runtime>(
     let mut unconfirmed = Unconfirmed::default();
     let mut next = R::Instant::now();
     let mut since_reconnect = 0;
+    // Whether another replica may have missed a deletion of this one. A floor shows that this is not the first start.
+    let mut was_apart = context.retired.load(Ordering::Relaxed) > 0;
     while !context.has_failed() {
         peers.borrow_and_update();
         context.update_role();
@@ -113,7 +115,7 @@ pub(super) async fn run<R: Runtime>(
                     .unpoisoned()
                     .extend(context.others().iter().map(|other| other.replica));
             }
-            if let Err(error) = maintain::<R>(&context).await {
+            if let Err(error) = maintain::<R>(&context, was_apart).await {
                 context.fail(&error);
                 break;
             }
@@ -134,6 +136,7 @@ pub(super) async fn run<R: Runtime>(
         if context.is_placed() {
             for other in context.others() {
                 let reachable = context.router.sees(other.node);
+                was_apart |= !reachable;
                 let peer = known.entry(other.replica).or_default();
                 let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
                 if reconnected {
@@ -241,7 +244,7 @@ async fn send_topics<R: Runtime>(context: &Arc<MstContext>) {
 }
 
 /// Runs the table's periodic maintenance: adjusts deadlines and removes old tombstones.
-async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
+async fn maintain<R: Runtime>(context: &Arc<MstContext>, was_apart: bool) -> Result<()> {
     let context = context.clone();
     R::blocking(move || {
         move_deadlines::<R>(&context)?;
@@ -250,7 +253,9 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         if context.placement_changed.swap(false, Ordering::SeqCst) {
             table.placement_changed();
         }
-        report_old_values(&context, table.old_values());
+        let is_refilling = context.is_filled.load(Ordering::SeqCst) || !context.is_full(context.node());
+        let are_expected = context.policy() == ExchangePolicy::EachInterval || is_refilling && !was_apart;
+        table.old_values().report(context.group, are_expected);
         if context.is_filled.swap(false, Ordering::SeqCst) {
             table.set_filled()?;
         }
@@ -272,18 +277,6 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
         Ok(())
     })
     .await
-}
-
-fn report_old_values(context: &MstContext, OldValues { taken, refused }: OldValues) {
-    let group = context.group;
-    if refused > 0 {
-        tracing::warn!(%group, values = refused, "discarded values of a former replica that are older than the deletions that this replica remembers");
-    }
-    // A refilling replica receives old values from replicas that have every deletion.
-    let was_full = || !context.is_filled.load(Ordering::SeqCst) && context.is_full(context.node());
-    if taken > 0 && context.policy() != ExchangePolicy::EachInterval && was_full() {
-        tracing::warn!(%group, values = taken, "received values that are older than tombstones.retain; deleted keys may have returned");
-    }
 }
 
 /// Rewrites this replica's keys with new deadlines after a wall-clock step, one page at a time so that client

@@ -21,8 +21,9 @@ use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace,
 
 use self::items::{items, read_fingerprint};
 use super::agreement::Agreement;
-use super::edit::{Edit, EditResult, EditTimes, Tombstones, read_entry, read_item};
+use super::edit::{Edit, EditResult, EditTimes, Tombstones, is_superseded, read_entry, read_item};
 use super::item::{self, AGREEMENT, Entry};
+use super::old_values::OldValues;
 use super::tree::{Delta, Fingerprint, Range, Tree};
 use crate::replication::SkipSink;
 use crate::runtime::ntp64;
@@ -54,13 +55,6 @@ pub struct Merged {
     pub taken: u64,
     /// The number of values skipped for lack of disk space.
     pub left_out: u64,
-}
-
-/// The values that other replicas have sent, and that a removed tombstone may have covered.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct OldValues {
-    pub(super) taken: usize,
-    pub(super) refused: usize,
 }
 
 /// The conditions under which [`MstTable::merge`] takes the entries of a message.
@@ -292,7 +286,7 @@ impl MstTable {
     pub fn inherit(&mut self, mut entries: Vec<Entry>, now: u64, durability: Durability) -> Result<Merged> {
         let view = self.storage.view();
         for old in entries.extract_if(.., |entry| entry.stamp.time <= self.agreed.dropped) {
-            if old.value().is_some() && read_item(view.as_ref(), &old.slot)? < Some(old.item()) {
+            if old.value().is_some() && !is_superseded(view.as_ref(), &old)? {
                 self.old_values.refused += 1;
             }
         }
