@@ -1,7 +1,8 @@
 """soak.py PROGRAM [MINUTES]: checks that the resources of three nodes with TLS and logins level off, by default in an hour.
 
-The amount of data stays constant, while clients, watches, collections and leaders come and go. Exits with 1 if a figure
-is much higher in the last quarter of the run than in the second. Needs `openssl`, and `psutil` and `eclipse-zenoh` for
+The amount of data stays constant, while clients, watches, collections and leaders come and go. Exits with 1 if the
+mean of a figure is higher in the last quarter of the run than in the second, by more than it usually varies. Other work
+on the machine changes the rate of writes, and so the figures. Needs `openssl`, and `psutil` and `eclipse-zenoh` for
 Python.
 """
 
@@ -29,8 +30,7 @@ from stock import PASSWORD, configure
 
 SECONDS = 60 * float(sys.argv[2] if sys.argv[2:] else 60)
 INTERVAL = 15
-MAX_GROWTH = 1.2
-FIGURES = ["memory, MiB", "threads", "descriptors", "disk, MiB", "metric series"]
+MAX_GROWTH = {"memory, MiB": 1.05, "threads": 1.05, "descriptors": 1.1, "disk, MiB": 1.2, "metric series": 1.1}
 EVENTS = {"retain": {"count": 2000}}
 # The default budgets would take hours to fill.
 STORAGE = {"log": {"cache_bytes": "8MiB"}, "data": {"cache_bytes": "8MiB", "write_buffer_bytes": "32MiB"}}
@@ -146,8 +146,12 @@ def run(directory: pathlib.Path) -> list[list[int]]:
     with running(nodes), contextlib.ExitStack() as stack:
         load = Load(nodes, directory)
         stack.enter_context(load.grid)
-        pauses = {load.write: 0.1, load.work: 1, load.visit: 2, load.kill_watcher: 2}
-        for activity, pause in (pauses | {load.replace_collection: 10, load.transfer: 10, load.freeze: 180}).items():
+        # zenoh can keep a closed client for as long as another one subscribes to the same keys.
+        for node in nodes:
+            stack.enter_context(stack.enter_context(load.connect([node])).collection("twins").cache())
+        # With thousands of collections and visitors, a few kilobytes that remain of each show in the total.
+        pauses = {load.write: 0.1, load.work: 1, load.visit: 1, load.kill_watcher: 2}
+        for activity, pause in (pauses | {load.replace_collection: 1, load.transfer: 10, load.freeze: 180}).items():
             thread = threading.Thread(target=repeat, args=(activity, pause, stop, results))
             thread.start()
             stack.callback(thread.join)
@@ -165,8 +169,8 @@ def run(directory: pathlib.Path) -> list[list[int]]:
 with tempfile.TemporaryDirectory() as scratch:
     measured = run(pathlib.Path(scratch))
 quarter, has_grown = len(measured) // 4, False
-for figure, values in zip(FIGURES, zip(*measured, strict=True), strict=True):
-    peaks = [max(values[start * quarter : (start + 1) * quarter]) for start in range(4)]
-    has_grown |= peaks[3] > MAX_GROWTH * peaks[1]
-    print(f"{figure}, peak of each quarter:", *peaks)
+for (figure, limit), values in zip(MAX_GROWTH.items(), zip(*measured, strict=True), strict=True):
+    means = [sum(values[start * quarter : (start + 1) * quarter]) // quarter for start in range(4)]
+    has_grown |= means[3] > limit * means[1]
+    print(f"{figure}, mean of each quarter:", *means)
 sys.exit(has_grown)
