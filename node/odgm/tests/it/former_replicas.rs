@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually, stdout};
+use odgm_harness::{Cluster, Node, Plane, Setup, Wires, eventually, stdout, until};
 use tokio::task::block_in_place;
 
 use crate::zenoh_client::{ask, session};
 
 /// Longer than two replicas take to agree on the removal of a tombstone.
 const AGREEMENT: Duration = Duration::from_secs(12);
+const LOST_DELETES: &str = "keys that it deleted meanwhile may remain";
 
 /// Returns a cluster in which the returned node is cut off, and the others have changed the placement with this command.
 /// Both sides have deleted a key since, and that node has added one.
@@ -111,7 +112,10 @@ async fn an_only_replica_that_is_cut_off_accepts_the_deletes_of_one_that_was_add
     await_only_new_key(&cluster[index]).await;
 }
 
-async fn returns_after_the_retention(replicas: usize, command: impl Fn(&str) -> String) {
+async fn returns_after_the_retention(
+    replicas: usize,
+    command: impl Fn(&str) -> String,
+) -> (Cluster, Wires, usize) {
     let mode = "replication: eventual, tombstones: {retain: 3s}";
     let (cluster, wires, index) = changed_with(replicas, mode, command).await;
     let warns = || cluster.iter().any(|node| node.log().contains("deleted keys may have returned"));
@@ -119,11 +123,34 @@ async fn returns_after_the_retention(replicas: usize, command: impl Fn(&str) -> 
     wires.restore();
     succeed(&cluster[(index + 1) % 3], &["get", "fleet/new"]).await;
     eventually("a node warns", async || warns()).await;
+    (cluster, wires, index)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_writes_of_a_former_eventual_replica_arrive_after_the_retention_with_a_warning() {
-    returns_after_the_retention(2, |node| format!("node drain {node}")).await;
+    let (cluster, _wires, index) = returns_after_the_retention(2, |node| format!("node drain {node}")).await;
+    eventually("it warns of its own deletes", async || cluster[index].log().contains(LOST_DELETES)).await;
+}
+
+#[test]
+fn an_eventual_replica_that_is_drained_while_it_is_reachable_does_not_warn() {
+    let collection =
+        "{name: fleet, partitions: 1, replicas: 2, replication: eventual, tombstones: {retain: 1s}}";
+    let cluster =
+        Cluster::start(&Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() });
+    let index = cluster.await_serving("fleet");
+    let node = &cluster[index];
+    for arguments in
+        [&["put", "fleet/kept", "x"][..], &["put", "fleet/deleted", "x"], &["delete", "fleet/deleted"]]
+    {
+        node.done(arguments);
+    }
+    until("the tombstone is removed", || {
+        node.shard("fleet").is_some_and(|shard| shard["digest"]["tombstones"] == 0)
+    });
+    node.done(&["node", "drain", &format!("odgm-{index}")]);
+    until("the replica has left", || node.status().is_some() && node.shard("fleet").is_none());
+    assert!(cluster.iter().all(|node| !node.log().contains("tombstones.retain")), "{}", node.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]

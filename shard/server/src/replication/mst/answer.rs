@@ -7,8 +7,7 @@ use odgm_storage::data::Durability;
 
 use super::item::Marks;
 use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, protocol_error, short};
-use super::options::ExchangePolicy;
-use super::table::{Merged, MstTable};
+use super::table::MstTable;
 use super::tree::{Fingerprint, Range};
 use crate::state::Change;
 use crate::{Error, Result};
@@ -67,6 +66,10 @@ fn answer_request(
             changes = merged.changes;
             Response::Given { held: 0 }
         }
+        Request::InheritAll { entries } => {
+            changes = table.take(entries, now, Durability::Now)?.changes;
+            Response::Given { held: 0 }
+        }
         Request::Topics(marks) => {
             table.adopt_topics(marks, now)?;
             Response::Done
@@ -83,18 +86,14 @@ fn answer_request(
 /// Same as [`answer`].
 pub(super) fn answer_non_member(
     table: &mut MstTable,
+    sender: ReplicaId,
     request: &[u8],
-    policy: ExchangePolicy,
     now: u64,
 ) -> Result<(Bytes, Vec<Change>)> {
     match decode(request)? {
-        Request::Inherit { entries } => {
-            let Merged { changes, .. } = match policy {
-                ExchangePolicy::EachInterval => table.inherit(entries, now, Durability::Now)?,
-                // Tombstones were removed without waiting for the sender, so even its oldest entries can be the only copies.
-                ExchangePolicy::OnReconnect { .. } => table.take(entries, now, Durability::Now)?,
-            };
-            Ok((encode(&Response::Given { held: 0 }), changes))
+        request @ (Request::Inherit { .. } | Request::InheritAll { .. }) => {
+            answer_request(table, sender, request, now)
+                .map(|(response, changes)| (encode(&response), changes))
         }
         _ => Err(protocol_error("the sender is not a replica of this shard")),
     }

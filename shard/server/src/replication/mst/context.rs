@@ -70,6 +70,9 @@ pub(super) struct MstContext {
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
     /// Set when entries were sent to other replicas, or inherited from one, since the last check.
     pub(super) has_sent: AtomicBool,
+    /// When another replica of the placement last reached this one or completed an exchange with it, NTP64. Zero after
+    /// a start.
+    pub(super) last_contact: AtomicU64,
     /// Whether the data is in memory, and so needs no disk space.
     pub(super) is_volatile: AtomicBool,
     pub(super) wake: Notify,

@@ -307,11 +307,14 @@ pub(super) async fn exchange_with<R: Runtime>(
     let (mut exchange, mut counted) = (Exchange::new(other.replica), Traffic::default());
     let (agrees, were_full) = (context.policy() == ExchangePolicy::EachInterval, context.are_full(other));
     loop {
-        let (table, mut stepping) = (context.clone(), exchange);
+        let (stepped_in, mut stepping) = (context.clone(), exchange);
         let (stepped, request) = R::blocking(move || {
-            let mut table = table.table.lock().unpoisoned();
+            let mut table = stepped_in.table.lock().unpoisoned();
             let agree = agrees && (has_tombstones || table.tombstones() > 0);
             let request = stepping.next(&mut table, agree, R::wall_clock());
+            if matches!(request, Ok(None)) {
+                stepped_in.last_contact.fetch_max(table.clock(), Ordering::Relaxed);
+            }
             (stepping, request)
         })
         .await;
@@ -346,17 +349,23 @@ pub(super) async fn exchange_with<R: Runtime>(
 
 /// Sends all entries of a leaving replica to a remaining replica.
 pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: ReplicaRecord) -> Result<()> {
-    let mut from = Bytes::new();
+    let (mut from, mut gives_all) = (Bytes::new(), context.policy() != ExchangePolicy::EachInterval);
     loop {
         let reading = context.clone();
         let at = from.clone();
-        let (message, rest) =
+        let (entries, rest) =
             R::blocking(move || message::inheritance(&reading.table.lock().unpoisoned(), at, &mut Err))
                 .await?;
-        context.router.request(other.node, context.route(other.replica), &message, REQUEST_TIMEOUT).await?;
-        match rest {
-            Some(rest) => from = rest,
-            None => return Ok(()),
+        let request = if gives_all { Request::InheritAll { entries } } else { Request::Inherit { entries } };
+        let (route, request) = (context.route(other.replica), message::encode(&request));
+        match (context.router.request(other.node, route, &request, REQUEST_TIMEOUT).await, rest) {
+            (Ok(_), Some(rest)) => from = rest,
+            (Ok(_), None) => return Ok(()),
+            (Err(error), _) if gives_all && message::is_not_understood(&error) => {
+                tracing::warn!(group = %context.group, "the remaining replica runs an earlier version, which discards writes that are older than tombstones.retain");
+                gives_all = false;
+            }
+            (Err(error), _) => return Err(error),
         }
     }
 }

@@ -122,7 +122,8 @@ pub(super) async fn listen<R: Runtime>(
                 context.copies.lock().unpoisoned().add(sender, is_full);
                 continue;
             }
-            request => (false, matches!(request, Ok(message::Request::Inherit { .. }))),
+            Ok(message::Request::Inherit { .. } | message::Request::InheritAll { .. }) => (false, true),
+            _ => (false, false),
         };
         if is_nudge {
             context.pending_exchanges.lock().unpoisoned().insert(sender);
@@ -136,13 +137,12 @@ pub(super) async fn listen<R: Runtime>(
             let mut table = answering.table.lock().unpoisoned();
             let now = answering.now::<R>(&mut table)?;
             let placed = answering.others().iter().any(|record| record.replica == sender);
-            if placed {
+            let (answer, changes) = if placed {
+                answering.last_contact.fetch_max(now, Ordering::Relaxed);
                 answering.check_free_space(&mut table, sender, &body);
-            }
-            let (answer, changes) = if placed && !is_inheritance {
                 answer::answer(&mut table, sender, &body, now)?
             } else {
-                answer::answer_non_member(&mut table, &body, answering.policy(), now)?
+                answer::answer_non_member(&mut table, sender, &body, now)?
             };
             // The sender gives its entries to one replica only, which must pass them on.
             if is_inheritance && !planted(Bug::KeepInheritance) {

@@ -15,6 +15,8 @@ const VERSION: u8 = 1;
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// Maximum number of marks in one message.
 const BATCH_TOPICS: usize = 256;
+/// The start of the text of a [`protocol_error`], in every version.
+const PROTOCOL_ERROR: &str = "exchange: ";
 
 /// A request from the initiator of an exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ pub(super) enum Request {
     Give { clock: u64, entries: Vec<Entry> },
     /// Completes the exchange that began at these times of the initiator's and the responder's clocks.
     Done { initiator: u64, responder: u64 },
-    /// The final entries of a replica that left the placement.
+    /// The final entries of a replica that left the placement, or that is discarded because it was restored or damaged.
     Inherit { entries: Vec<Entry> },
     /// Asks the receiver to initiate an exchange with the sender.
     Nudge,
@@ -41,6 +43,9 @@ pub(super) enum Request {
     Topics(Vec<MarkedTopic>),
     /// Tells a [refilling](super::copies) replica that an exchange has completed, and whether the sender was full.
     Copied { is_full: bool },
+    /// The final entries of an `eventual` replica that left the placement. The receiver has removed tombstones without
+    /// waiting for the sender, so even the oldest entries can be the only copies.
+    InheritAll { entries: Vec<Entry> },
 }
 
 /// A range with few items.
@@ -95,7 +100,12 @@ pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> 
 }
 
 pub(super) fn protocol_error(what: &str) -> Error {
-    Error::Invalid(format!("exchange: {what}"))
+    Error::Invalid(format!("{PROTOCOL_ERROR}{what}"))
+}
+
+/// Returns whether another replica has refused a request because it does not know it.
+pub(super) fn is_not_understood(error: &Error) -> bool {
+    error.to_string().contains(PROTOCOL_ERROR)
 }
 
 /// Returns the short form of a fingerprint that is sent with every hello.
@@ -137,18 +147,16 @@ pub(super) fn topics(table: &MstTable) -> Vec<Bytes> {
     marks.chunks(BATCH_TOPICS).map(|marks| encode(&Request::Topics(marks.to_vec()))).collect()
 }
 
-/// Encodes one batch of this replica's entries for handover to a remaining replica, and returns where the
+/// Reads one batch of this replica's entries for handover to a remaining replica, and returns where the
 /// rest begins. Entries stamped by other replicas are included: those replicas may have left earlier and
 /// handed their only copy to this one.
 pub(super) fn inheritance(
     table: &MstTable,
     from: Bytes,
     unreadable: &mut dyn FnMut(Error) -> Result<()>,
-) -> Result<(Bytes, Option<Bytes>)> {
+) -> Result<(Vec<Entry>, Option<Bytes>)> {
     let mut bytes = BATCH_BYTES;
-    let (entries, rest) =
-        table.readable_entries(&Range { from, to: None }, &|_| true, &mut bytes, unreadable)?;
-    Ok((encode(&Request::Inherit { entries }), rest))
+    table.readable_entries(&Range { from, to: None }, &|_| true, &mut bytes, unreadable)
 }
 
 /// Encodes a request that asks a replica with a lower id to start an exchange with this one.

@@ -61,7 +61,7 @@ impl RestoredTable {
         let (mut next, mut damaged) = (Some(Bytes::new()), 0_u64);
         while let Some(from) = next {
             let table = self.table.clone();
-            let ((batch, rest), skipped) = R::blocking(move || {
+            let ((entries, rest), skipped) = R::blocking(move || {
                 let mut skipped = 0;
                 let mut skip = |error: Error| match error {
                     Error::Storage(cause) if is_damage(&cause) => {
@@ -75,6 +75,7 @@ impl RestoredTable {
             })
             .await?;
             damaged += skipped;
+            let batch = message::encode(&Request::Inherit { entries });
             router.request(heir.node, route, &batch, REQUEST_TIMEOUT).await?;
             next = rest;
         }

@@ -124,6 +124,7 @@ impl<R: Runtime> MstShard<R> {
             pending_exchanges: Mutex::default(),
             is_volatile: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
+            last_contact: 0.into(),
             wake: Notify::new(),
             placement_changed: AtomicBool::new(false),
             digest: Mutex::default(),
@@ -296,7 +297,10 @@ impl<R: Runtime> MstShard<R> {
         let mut failed = Error::Unavailable("no replica of the shard is reachable".to_owned());
         for other in others {
             match push_all_to::<R>(&self.context, other).await {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    super::old_values::report_lost_deletions::<R>(&self.context).await;
+                    return Ok(());
+                }
                 Err(error) => failed = error,
             }
         }

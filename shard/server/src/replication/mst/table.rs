@@ -278,8 +278,8 @@ impl MstTable {
         Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }
 
-    /// Merges the entries of an `mst` replica that left the placement. The other replicas may have removed
-    /// tombstones without it, so only entries newer than those tombstones are applied.
+    /// Merges the entries of a discarded replica, or of an `mst` replica that left the placement. The other replicas may have
+    /// removed tombstones without it, so only entries newer than those tombstones are applied.
     ///
     /// # Errors
     /// Same as [`MstTable::merge`].
@@ -292,6 +292,11 @@ impl MstTable {
         }
         drop(view);
         self.take(entries, now, durability)
+    }
+
+    /// Returns the time of the newest tombstone that may have been removed, NTP64.
+    pub(super) fn forgotten(&self) -> u64 {
+        self.agreed.dropped
     }
 
     /// Returns the old values since the last call.
