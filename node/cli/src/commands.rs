@@ -63,6 +63,8 @@ use crate::output::{self, Failure};
 
 /// Runs the program with the arguments of the process.
 pub fn main() -> ExitCode {
+    // Most of a huge page would be empty, and the kernel would fill freed pages again. An old kernel lacks the option.
+    let _ = odgm_transport::platform::allow_huge_pages(false);
     let cli = match Cli::read(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {

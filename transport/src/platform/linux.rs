@@ -79,12 +79,12 @@ pub fn limit_unacknowledged(socket: &SockRef<'_>, time: Duration) -> io::Result<
     socket.set_tcp_user_timeout(Some(time))
 }
 
-/// Lets this process, and the programs that it runs, use transparent huge pages again. Other systems have none.
+/// Sets whether this process, and the programs that it runs, may use transparent huge pages. Other systems have none.
 ///
 /// # Errors
 /// Fails if the kernel lacks the option.
-pub fn allow_huge_pages() -> io::Result<()> {
-    Ok(rustix::thread::disable_transparent_huge_pages(false)?)
+pub fn allow_huge_pages(are_allowed: bool) -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(!are_allowed)?)
 }
 
 /// Returns a path that runs this program. On Linux, it does so even after the program's file was replaced.

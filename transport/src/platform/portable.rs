@@ -60,7 +60,7 @@ pub fn limit_unacknowledged(_: &SockRef<'_>, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
-pub fn allow_huge_pages() -> io::Result<()> {
+pub fn allow_huge_pages(_are_allowed: bool) -> io::Result<()> {
     Ok(())
 }
 

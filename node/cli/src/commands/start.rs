@@ -113,21 +113,24 @@ fn restart() -> std::io::Error {
     execute_again(None)
 }
 
-/// Makes the allocator return freed pages after a second instead of four. Under load, even a second adds more than
-/// the write buffer, so a node with little memory returns them within milliseconds.
+/// Configures jemalloc, which reads its variable only when the process starts. A value chosen by the user is kept.
+///
+/// Freed pages return after a second, also in an idle node. Under load, even a second adds more than the write buffer, so
+/// a node with little memory returns them sooner. The number of arenas would otherwise follow the processors of the host.
 pub(super) fn prepare_allocator() {
-    configure_allocator("MIMALLOC_ARENA_PURGE_MULT", "1");
-    if MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024)) {
-        configure_allocator("MIMALLOC_PURGE_DELAY", "10");
+    const VARIABLE: &str = "_RJEM_MALLOC_CONF";
+    if cfg!(not(target_os = "linux")) || std::env::var_os(VARIABLE).is_some() {
+        return;
     }
-}
-
-/// The allocator reads its variables only when the process starts. A value chosen by the user is kept.
-fn configure_allocator(variable: &str, value: &str) {
-    if std::env::var_os(variable).is_none() {
-        let error = execute_again(Some((variable, value)));
-        tracing::warn!(%error, "failed to configure the allocator; using its defaults");
-    }
+    let is_small = MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024));
+    let sized = if is_small {
+        "narenas:2,dirty_decay_ms:10,tcache_max:4096"
+    } else {
+        "narenas:8,dirty_decay_ms:1000"
+    };
+    let options = format!("background_thread:true,max_background_threads:1,{sized}");
+    let error = execute_again(Some((VARIABLE, &options)));
+    tracing::warn!(%error, "failed to configure the allocator; using its defaults");
 }
 
 fn execute_again(variable: Option<(&str, &str)>) -> std::io::Error {

@@ -17,7 +17,7 @@ use odgm_shard_sim::{Kind, Plan, Report, Totals, Workload, coordination, run};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Runs simulated clusters from seeds.
 #[derive(Debug, Parser)]

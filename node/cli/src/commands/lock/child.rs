@@ -117,8 +117,8 @@ pub(super) fn exit_code_of(signal: Signal) -> u8 {
 /// Returns an exit code if the command cannot be run.
 pub(super) fn execute(locked: &LockedCommand) -> u8 {
     let Some((program, arguments)) = locked.command.split_first() else { return output::USAGE };
-    // The command would inherit that the allocator has disabled them. A kernel without the option has disabled nothing.
-    let _ = platform::allow_huge_pages();
+    // The command would inherit that this program has disabled them. A kernel without the option has disabled nothing.
+    let _ = platform::allow_huge_pages(true);
     let error = match platform::die_with_parent() {
         Ok(()) if process::getppid() != Pid::from_raw(locked.parent.max(0)) => return output::REFUSED,
         Ok(()) => Command::new(program).args(arguments).exec(),
