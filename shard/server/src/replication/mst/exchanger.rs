@@ -370,6 +370,19 @@ pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: Re
     }
 }
 
+/// Warns if an `eventual` replica that leaves has removed a tombstone that it may never have sent. It receives no values
+/// any more, so nothing else shows that the others keep the key.
+pub(super) async fn report_lost_deletions<R: Runtime>(context: &Arc<MstContext>) {
+    if context.policy() == ExchangePolicy::EachInterval || context.is_placed() {
+        return;
+    }
+    let reading = context.clone();
+    let forgotten = R::blocking(move || reading.table.lock().unpoisoned().forgotten()).await;
+    if forgotten > context.last_contact.load(Ordering::Relaxed) {
+        tracing::warn!(group = %context.group, "this former replica may have been away for longer than tombstones.retain; keys that it deleted meanwhile may remain on the others");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,14 +1,6 @@
-//! Warns of values that are older than a removed tombstone, which may have covered them.
-
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+//! Warns of received values that are older than a removed tombstone, which may have covered them.
 
 use odgm_shard_protocol::object::GroupId;
-use odgm_storage::unpoisoned::Unpoisoned;
-
-use super::context::MstContext;
-use super::options::ExchangePolicy;
-use crate::runtime::Runtime;
 
 /// The numbers of such values that a replica lacked.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,21 +21,10 @@ impl OldValues {
     }
 }
 
-/// Warns if an `eventual` replica that leaves has removed a tombstone that it may never have sent. It receives no values
-/// any more, so nothing else shows that the others keep the key.
-pub(super) async fn report_lost_deletions<R: Runtime>(context: &Arc<MstContext>) {
-    if context.policy() == ExchangePolicy::EachInterval || context.is_placed() {
-        return;
-    }
-    let reading = context.clone();
-    let forgotten = R::blocking(move || reading.table.lock().unpoisoned().forgotten()).await;
-    if forgotten > context.last_contact.load(Ordering::Relaxed) {
-        tracing::warn!(group = %context.group, "this former replica may have been away for longer than tombstones.retain; keys that it deleted meanwhile may remain on the others");
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use odgm_shard_protocol::object::{ObjectId, ObjectKey, ReplicaId, Value};
     use odgm_storage::data::Durability::Later;
     use odgm_storage::data::memory::MemoryData;

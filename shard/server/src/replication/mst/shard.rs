@@ -298,7 +298,7 @@ impl<R: Runtime> MstShard<R> {
         for other in others {
             match push_all_to::<R>(&self.context, other).await {
                 Ok(()) => {
-                    super::old_values::report_lost_deletions::<R>(&self.context).await;
+                    exchanger::report_lost_deletions::<R>(&self.context).await;
                     return Ok(());
                 }
                 Err(error) => failed = error,
