@@ -28,7 +28,8 @@ conda_forge() {
 # the standard library of the target. It can be older than `rust-version`, so cargo needs the flags in `cross_flags`.
 cross_flags=()
 cross_compiler() {
-    conda_forge "rust-$1" rust "rust-std-$1"
+    # Early packages of the library do not name their compiler, so the solver would pair them with the newest one.
+    conda_forge "rust-$1" rust "rust-std-$1>=1.90"
     export RUSTC=$tools/rust-$1/bin/rustc "CARGO_TARGET_$(uname -m | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER=cc"
     # shellcheck disable=SC2034 # The scripts that source this file read it.
     cross_flags=(--ignore-rust-version)
