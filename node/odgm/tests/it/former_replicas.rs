@@ -134,8 +134,9 @@ async fn the_writes_of_a_former_eventual_replica_arrive_after_the_retention_with
 
 #[test]
 fn an_eventual_replica_that_is_drained_while_it_is_reachable_does_not_warn() {
+    // The exchange that confirms a delete follows within three seconds. Until then, the warning is justified.
     let collection =
-        "{name: fleet, partitions: 1, replicas: 2, replication: eventual, tombstones: {retain: 1s}}";
+        "{name: fleet, partitions: 1, replicas: 2, replication: eventual, tombstones: {retain: 8s}}";
     let cluster =
         Cluster::start(&Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() });
     let index = cluster.await_serving("fleet");
