@@ -3,6 +3,7 @@
 import re
 import threading
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 import zenoh
@@ -142,6 +143,26 @@ def test_ended_subscriptions_leave_no_branches_in_any_key_tree(tmp_path, setup):
         until(lambda: "Register resource odgm/@ev/default/0/4/16/19" in (nodes[1].directory / "log").read_text())
         session.close()
         until(lambda: [freed(node) for node in nodes] == [100] * 3)
+
+
+def test_closed_clients_that_shared_a_key_leave_no_memory_and_no_branch(tmp_path):
+    node = Node(tmp_path)
+    node.environment["RUST_LOG"] = "zenoh::net::routing::dispatcher::resource=debug"
+    # Only what is allocated stays resident.
+    node.environment["_RJEM_MALLOC_CONF"] = "narenas:1,tcache:false,dirty_decay_ms:0"
+
+    def kibibytes_after(robots):
+        for robot in robots:
+            with connect(node.endpoint) as session:
+                _subscribers = [session.declare_subscriber(key) for key in ("fleet/*/alarm", f"robot{robot}/*/goal")]
+                assert succeeds(session, "odgm/@admin/collections", timeout=DEADLINE)
+        until(lambda: f"Unregister resource robot{robot}\n" in (node.directory / "log").read_text())
+        return int(Path(f"/proc/{node.pid}/status").read_text().split("RssAnon:")[1].split()[0])
+
+    with running([node]), connect(node.endpoint) as lasting, lasting.declare_subscriber("fleet/*/alarm"):
+        before = kibibytes_after(range(100))
+        # zenoh would keep about 9 KiB of each.
+        assert kibibytes_after(range(100, 500)) - before < 400 * 4
 
 
 def test_a_client_is_never_renewed_and_sees_no_token_vanish_in_a_renewal(tmp_path):

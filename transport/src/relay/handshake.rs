@@ -5,7 +5,6 @@
 //! each message has a 16-bit little-endian length prefix and is never compressed.
 
 use std::io;
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zenoh::internal::buffers::{HasReader, HasWriter};
@@ -25,14 +24,8 @@ const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// How a handshake ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// With the parameters that the acceptor has agreed to, the first sequence numbers of the opener and the acceptor, and
-    /// the lease of the opener.
-    Opened {
-        ack: Box<InitAck>,
-        user: Option<String>,
-        initial_sns: [Option<TransportSn>; 2],
-        lease: Option<Duration>,
-    },
+    /// With the parameters that the acceptor has agreed to, and the first sequence numbers of the opener and the acceptor.
+    Opened { ack: Box<InitAck>, user: Option<String>, initial_sns: [Option<TransportSn>; 2] },
     /// The acceptor requires a login, and the opener has none.
     LoginMissing,
     /// The opener has a login, and the acceptor has no access control.
@@ -114,16 +107,12 @@ pub(super) async fn relay(
             answer = Frame::read(acceptor).await?;
             match (answer.decode(), user) {
                 (Some(TransportBody::OpenAck(opened)), user) => {
-                    let (own, lease) = match open.decode() {
-                        Some(TransportBody::OpenSyn(syn)) => (Some(syn.initial_sn), Some(syn.lease)),
-                        _ => (None, None),
+                    let own = if let Some(TransportBody::OpenSyn(syn)) = open.decode() {
+                        Some(syn.initial_sn)
+                    } else {
+                        None
                     };
-                    Outcome::Opened {
-                        ack: Box::new(ack),
-                        user,
-                        initial_sns: [own, Some(opened.initial_sn)],
-                        lease,
-                    }
+                    Outcome::Opened { ack: Box::new(ack), user, initial_sns: [own, Some(opened.initial_sn)] }
                 }
                 (Some(body), Some(user)) if is_rejection(&body) => Outcome::LoginRejected { user },
                 _ => Outcome::Closed,
@@ -166,7 +155,7 @@ pub(super) async fn log_in_for(
         return Err(io::ErrorKind::ConnectionAborted.into());
     };
     open.ext_auth = login;
-    let (initial_sn, lease) = (open.initial_sn, Some(open.lease));
+    let initial_sn = open.initial_sn;
     let mut answer = Frame::exchange(TransportBody::OpenSyn(open), acceptor).await?;
     let outcome = if let TransportBody::OpenAck(opened) = &mut answer {
         opened.ext_auth = None;
@@ -174,7 +163,6 @@ pub(super) async fn log_in_for(
             ack: Box::new(ack),
             user: None,
             initial_sns: [Some(initial_sn), Some(opened.initial_sn)],
-            lease,
         }
     } else {
         Outcome::Closed

@@ -28,5 +28,6 @@ mod tokens;
 pub(super) use self::batch::Format;
 pub(super) use self::connection::serve;
 pub(super) use self::party::Party;
+pub(crate) use self::shared_keys::SharedKeys;
 pub use self::state::ProtectionStats;
 pub(crate) use self::state::{Leftovers, Protection};

@@ -130,11 +130,11 @@ impl Tunnels {
     /// Between two nodes in `peer` mode, the relay of the one that accepts protects both. A locator has no options.
     fn needs_tunnel(&self, route: &Route, is_node: bool) -> bool {
         let options = self.options();
-        let is_protected = self.protection().is_some()
-            && (!is_node
-                || options.mode == Mode::Router
-                || route.protocol.is_encrypted()
-                || route.options.is_some())
+        let may_bypass = is_node
+            && options.mode != Mode::Router
+            && !route.protocol.is_encrypted()
+            && route.options.is_none();
+        let is_protected = self.protection().is_some_and(|it| !(may_bypass && it.allows_unrelayed_links()))
             && options.can_tunnel(&route.to_string());
         is_protected || Route::dialed(options, &route.to_string()).is_some()
     }
@@ -265,15 +265,7 @@ impl Shared {
         let party = match tokio::time::timeout(self.options.open_timeout(), handshake).await?? {
             Outcome::Opened { ack, initial_sns: [_, initial_sn], .. } => {
                 let (address, format) = (route.clone(), Format::of(&ack));
-                Some(Party {
-                    id: ack.zid,
-                    mode: ack.whatami,
-                    address,
-                    user: None,
-                    format,
-                    initial_sn,
-                    lease: None,
-                })
+                Some(Party { id: ack.zid, mode: ack.whatami, address, user: None, format, initial_sn })
             }
             _ => None,
         };
@@ -302,5 +294,20 @@ impl Failure {
             }
             _ => Failure::Unreachable(error.to_string()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_dialed_through_the_relay_after_many_connections_without_it() {
+        let options = SessionOptions::default();
+        let protection = Arc::new(Protection::new(&options, 1 << 20, true));
+        let tunnels = Tunnels::new(&options, Some(protection.clone()), Box::new(|_| true)).unwrap();
+        let route = Route::parse("tcp/127.0.0.1:7447").unwrap();
+        let direct = (0..1_000).take_while(|_| tunnels.locator(&route, true).unwrap().1.is_none());
+        assert_eq!(direct.map(|_| protection.note_unrelayed_link()).count(), 256);
     }
 }

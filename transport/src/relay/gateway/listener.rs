@@ -249,7 +249,7 @@ impl Listener {
             }
         };
         let host = address.ip().to_canonical().to_string();
-        let (Outcome::Opened { ack, user, initial_sns: [initial_sn, _], lease }, Some((id, mode))) =
+        let (Outcome::Opened { ack, user, initial_sns: [initial_sn, _] }, Some((id, mode))) =
             (outcome, opener)
         else {
             return Ok((local, None));
@@ -264,7 +264,6 @@ impl Listener {
                 user: user.or(certificate),
                 format: Format::of(&ack),
                 initial_sn,
-                lease,
             }),
         ))
     }

@@ -142,8 +142,7 @@ impl Outbound {
         let InitAck { zid: id, whatami: mode, .. } = remote.ack;
         let format = Format::of(&local.ack);
         let initial_sn = Some(splice::join(local, remote, backend.lease).await?);
-        let party =
-            Party { id, mode, address: self.route.clone(), user: None, format, initial_sn, lease: None };
+        let party = Party { id, mode, address: self.route.clone(), user: None, format, initial_sn };
         Ok(Attempt::Opened((stream, expiry), socket, party))
     }
 

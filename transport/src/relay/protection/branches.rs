@@ -32,7 +32,7 @@ impl Branches {
         }
     }
 
-    pub(super) fn distinct(sides: [Branches; 2]) -> Vec<String> {
+    pub(super) fn distinct(sides: impl IntoIterator<Item = Branches>) -> Vec<String> {
         Vec::from_iter(sides.into_iter().flat_map(|side| side.0.into_values()).collect::<BTreeSet<_>>())
     }
 }

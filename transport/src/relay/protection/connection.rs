@@ -1,7 +1,6 @@
 //! Carries the batches of one open connection between its socket and zenoh.
 
 use std::io;
-use std::pin::pin;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -35,8 +34,6 @@ const FAREWELL: Duration = Duration::from_secs(30);
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 /// The time without a message after which a connection is idle.
 const IDLE: Duration = Duration::from_millis(200);
-/// How much earlier than zenoh the relay gives up a silent connection.
-const LEASE_MARGIN: Duration = Duration::from_millis(100);
 
 struct Connection<'a> {
     protection: &'a Protection,
@@ -91,9 +88,7 @@ impl Connection<'_> {
         let (mut state, mut first, opened) =
             (Direction::default(), FirstFrames::of(self.party), Instant::now());
         let copying = async {
-            while let Some(read) =
-                self.unless_silent(reader.read(&mut remote), !state.shared_keys.is_empty()).await
-            {
+            while let Some(read) = reader.read(&mut remote).await {
                 self.note_activity(read);
                 let (mut unread, mut edited) = (read, None);
                 while let Some(batch) = Batch::take(&mut unread, self.party.format)? {
@@ -105,10 +100,7 @@ impl Connection<'_> {
                         self.farewell.lock().unpoisoned().receive(&batch)?;
                     }
                     let replacement = match &self.inspector.probed {
-                        _ if batch.is_close() => {
-                            let last = editor.insert(|| self.inspector.last_declarations(&mut state))?;
-                            Some([last, batch.closing_only_its_link(self.party.format)?].concat())
-                        }
+                        _ if batch.is_close() => Some(batch.closing_only_its_link(self.party.format)?),
                         Some(probed) if batch.priority != self.party.format.control => {
                             probed.without_answers(&batch, self.party.format)?
                         }
@@ -134,28 +126,7 @@ impl Connection<'_> {
         if let Err(error) = copying.await {
             tracing::debug!(address = %self.party.address, %error, "closing a connection");
         }
-        let last = editor.insert(|| self.inspector.last_declarations(&mut state))?;
-        // zenoh may have closed first.
-        let _ = local.write_all(&last).await;
         local.shutdown().await
-    }
-
-    /// Ends a connection with [shared keys](super::shared_keys) just before zenoh finds its lease expired.
-    async fn unless_silent<T>(
-        &self,
-        read: impl Future<Output = Option<T>>,
-        has_shared_keys: bool,
-    ) -> Option<T> {
-        let Some(lease) = self.party.lease.filter(|_| has_shared_keys) else { return read.await };
-        let mut read = pin!(read);
-        match timeout(lease - LEASE_MARGIN.min(lease / 10), &mut read).await {
-            Ok(read) => read,
-            Err(_) if self.inspector.is_node() => read.await,
-            Err(_) => {
-                tracing::debug!(address = %self.party.address, "closing a connection: its lease has expired");
-                None
-            }
-        }
     }
 
     /// Only a due renewal resets the flag, so the batches of other connections are not decoded.

@@ -33,6 +33,7 @@ pub(super) struct Inspector<'a> {
     /// Of the received and of the sent messages.
     branches: Mutex<[Branches; 2]>,
     subscriber: Mutex<Subscriber>,
+    shared_keys: Arc<Mutex<SharedKeys>>,
     /// Only for a peer or router.
     pub(super) probed: Option<Arc<Probed>>,
     pub(super) renewal: watch::Sender<Renewal>,
@@ -43,7 +44,6 @@ pub(super) struct Inspector<'a> {
 pub(super) struct Direction {
     ids: KeyIds,
     neighbors: Neighbors,
-    pub(super) shared_keys: SharedKeys,
     pub(super) asks_for_tokens: bool,
 }
 
@@ -57,6 +57,7 @@ impl<'a> Inspector<'a> {
             tokens: protection.is_dependent(party.id, party.mode).then(Mutex::default),
             branches: Mutex::default(),
             subscriber: Subscriber::new(&protection.subscriptions, party.mode).into(),
+            shared_keys: protection.shared_keys.of(party.id),
             probed: (party.mode != WhatAmI::Client).then(|| protection.probes.connect(party.id)),
             renewal: watch::Sender::new(Renewal::NotNeeded),
         }
@@ -79,8 +80,8 @@ impl<'a> Inspector<'a> {
         state.ids.record(message);
         self.branches.lock().unpoisoned()[0].record(message);
         let mut subscriber = self.subscriber.lock().unpoisoned();
-        if let NetworkBody::Declare(declare) = message {
-            state.shared_keys.add(|| subscriber.key_without_id(&declare.body));
+        if let NetworkBody::Declare(Declare { body, .. }) = message {
+            self.shared_keys.lock().unpoisoned().record(body, subscriber.key_without_id(body));
         }
         subscriber.received(message);
         drop(subscriber);
@@ -130,19 +131,6 @@ impl<'a> Inspector<'a> {
             }
             _ => None,
         }
-    }
-
-    /// Returns what zenoh must receive before the end of the connection to free its [shared keys](super::shared_keys). A
-    /// node has too many, and its connections rarely end.
-    pub(super) fn last_declarations(&self, state: &mut Direction) -> Vec<NetworkMessage> {
-        if self.is_node() {
-            return Vec::new();
-        }
-        let subscriber = self.subscriber.lock().unpoisoned();
-        let last = messages(state.shared_keys.take(|id| subscriber.is_free(*id)));
-        let [received, _] = &mut *self.branches.lock().unpoisoned();
-        last.iter().for_each(|message| received.record(&message.body));
-        last
     }
 
     pub(super) fn holds_withdrawals(&self) -> bool {

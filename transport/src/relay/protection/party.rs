@@ -1,7 +1,5 @@
 //! The other end of a protected connection.
 
-use std::time::Duration;
-
 use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 use zenoh_protocol::transport::TransportSn;
 
@@ -17,6 +15,4 @@ pub(in crate::relay) struct Party {
     pub(in crate::relay) format: Format,
     /// The first sequence number that it has announced.
     pub(in crate::relay) initial_sn: Option<TransportSn>,
-    /// The silence after which zenoh closes the connection. Known only if the party has dialed.
-    pub(in crate::relay) lease: Option<Duration>,
 }

@@ -7,10 +7,13 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, broadcast, watch};
 use zenoh_protocol::core::{Locator, WhatAmI, ZenohIdProto};
+use zenoh_protocol::network::NetworkMessage;
 
+use super::branches::Branches;
 use super::budget::Budget;
 use super::gossip::Neighbor;
 use super::probes::Probes;
+use super::shared_keys::{Parties, SharedKeys};
 use super::sockets::LocalSockets;
 use super::subscriptions::{Subscriptions, Unknown};
 use super::tokens::{GRACE_TIME, HOLD_TIME, SETTLING_TIME};
@@ -22,6 +25,9 @@ use crate::unpoisoned::Unpoisoned;
 
 /// The messages of gossip that may wait for the dialer.
 const GOSSIP_MESSAGES: usize = 1_024;
+/// The links that bypass the relay, after which it also carries those to other nodes. Nothing records their
+/// [shared keys](super::shared_keys), so each leaves about 12 KB when it closes.
+const MAX_UNRELAYED_LINKS: u64 = 256;
 
 /// The counters of a [protected](crate::relay::Gateway::protecting) session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +73,8 @@ pub(crate) struct Protection {
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) probes: Probes,
     pub(crate) sockets: LocalSockets,
+    pub(crate) shared_keys: Parties,
+    unrelayed_links: AtomicU64,
     /// Set if a connection could bypass the relay without being recognized.
     _unseen: Option<Unknown>,
     pub(crate) discovered: broadcast::Sender<Vec<Neighbor>>,
@@ -88,6 +96,8 @@ impl Protection {
             subscriptions,
             probes: Probes::default(),
             sockets: LocalSockets::default(),
+            shared_keys: Parties::default(),
+            unrelayed_links: AtomicU64::new(0),
             is_router: options.mode == Mode::Router,
             budget: Budget::new(backlog_bytes, !options.is_dialed && options.connect.is_empty()),
             slow_clients: AtomicU64::new(0),
@@ -123,6 +133,25 @@ impl Protection {
         let leftovers = Leftovers { since: tokio::time::Instant::now(), branches: branches.into(), node };
         // An error means that the session has closed, with its key tree.
         let _ = self.leftovers.send(leftovers);
+    }
+
+    /// Returns what zenoh must receive after the last link of a connection is lost, in order to free the connection.
+    pub(crate) fn last_declarations(&self, keys: &Mutex<SharedKeys>) -> Vec<NetworkMessage> {
+        let keys = std::mem::take(&mut *keys.lock().unpoisoned());
+        let (last, mut branches) = (keys.into_declarations(), Branches::default());
+        last.iter().for_each(|message| branches.record(&message.body));
+        self.prune(Branches::distinct([branches]), None);
+        last
+    }
+
+    /// Counts a link that bypasses the relay. Its subscriptions are unknown until the result is dropped.
+    pub(crate) fn note_unrelayed_link(&self) -> Unknown {
+        self.unrelayed_links.fetch_add(1, Ordering::Relaxed);
+        self.subscriptions.unknown()
+    }
+
+    pub(in crate::relay) fn allows_unrelayed_links(&self) -> bool {
+        self.unrelayed_links.load(Ordering::Relaxed) < MAX_UNRELAYED_LINKS
     }
 
     /// Holds the withdrawals of [tokens](super::tokens) for a moment, because this session is about to reconnect.

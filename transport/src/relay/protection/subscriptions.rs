@@ -146,11 +146,6 @@ impl Subscriber {
         keys.has_suffix().then(|| self.resolve(keys, Mapping::Sender))?
     }
 
-    /// Returns whether the party is known not to use an id.
-    pub(super) fn is_free(&self, id: ExprId) -> bool {
-        self.incomplete.is_none() && !self.theirs.contains_key(&id)
-    }
-
     /// `party` is the mapping that refers to the ids of the party. An id whose key is not known has an empty one.
     fn resolve(&self, keys: &WireExpr<'_>, party: Mapping) -> Option<String> {
         let ids = if keys.mapping == party { &self.theirs } else { &self.ours };

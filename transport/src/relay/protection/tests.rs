@@ -1,15 +1,12 @@
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use zenoh_codec::{RCodec, Zenoh080};
-use zenoh_protocol::core::{CongestionControl, Priority, Reliability, WhatAmI, WireExpr, ZenohIdProto};
+use zenoh_protocol::core::{CongestionControl, Priority, Reliability, WireExpr};
 use zenoh_protocol::network::{
-    Declare, DeclareBody, DeclareKeyExpr, DeclareSubscriber, Mapping, NetworkBody, NetworkMessage, Push,
-    UndeclareKeyExpr, push,
+    Declare, DeclareBody, DeclareKeyExpr, DeclareSubscriber, NetworkBody, NetworkMessage, Push, push,
 };
-use zenoh_protocol::transport::{Close, Frame, TransportBody, frame};
+use zenoh_protocol::transport::{Frame, TransportBody, frame};
 use zenoh_protocol::zenoh::{PushBody, Put};
 
 use super::backlog::{BURST_BYTES, Backlog};
@@ -18,9 +15,6 @@ use super::budget::{Budget, Usage, choose};
 use super::editor::Editor;
 use super::key_ids::{KeyIds, Renewal};
 use super::resumed::FirstFrames;
-use super::{Party, Protection, serve};
-use crate::options::SessionOptions;
-use crate::relay::route::{Protocol, Route};
 
 const MIB: usize = 1 << 20;
 /// Without priorities, so that the editor sees samples.
@@ -188,70 +182,4 @@ fn ids_that_are_in_use_renew_a_connection_only_when_they_run_out() {
     };
     let found = [renewal(30_000, 30_000), renewal(5_000, 0), renewal(9_000, 0), renewal(60_000, 60_000)];
     assert_eq!(found, [Renewal::NotNeeded, Renewal::WhenIdle, Renewal::Now, Renewal::Exhausted]);
-}
-
-/// Returns the declarations of keys and the close that zenoh receives from a client that ends in this way.
-async fn received_until(ending: &str) -> Vec<String> {
-    let protection = Protection::new(&SessionOptions::client(Vec::new()), MIB, true);
-    let party = Party {
-        id: ZenohIdProto::default(),
-        mode: WhatAmI::Client,
-        address: Route { protocol: Protocol::Tcp, host: "robot".to_owned(), port: 1, options: None },
-        user: None,
-        format: FORMAT,
-        initial_sn: None,
-        lease: Some(Duration::from_secs(if ending == "silence" { 1 } else { 600 })),
-    };
-    let ((mut client, remote), (local, mut zenoh)) = (tokio::io::duplex(MIB), UnixStream::pair().unwrap());
-    let key =
-        |id, key: &'static str| DeclareBody::DeclareKeyExpr(DeclareKeyExpr { id, wire_expr: key.into() });
-    let subscriber = |id, suffix: &'static str| {
-        let wire_expr = WireExpr { scope: u16::MAX, suffix: suffix.into(), mapping: Mapping::Sender };
-        DeclareBody::DeclareSubscriber(DeclareSubscriber { id, wire_expr })
-    };
-    let given_up = DeclareBody::UndeclareKeyExpr(UndeclareKeyExpr { id: 1 });
-    let bodies = [key(u16::MAX, "fleet"), subscriber(1, ""), subscriber(2, "/*"), key(1, "door"), given_up];
-    let mut sent = Vec::new();
-    for (sn, body) in (0..).zip(bodies) {
-        let (interest_id, ext_qos, ext_tstamp, ext_nodeid) = Default::default();
-        let declare = NetworkBody::Declare(Declare { interest_id, ext_qos, ext_tstamp, ext_nodeid, body });
-        sent.extend(framed(sn, Priority::DEFAULT, declare.into()));
-    }
-    if ending == "close" {
-        FORMAT.write(TransportBody::Close(Close { reason: 0, session: true }), &mut sent).unwrap();
-    }
-    client.write_all(&sent).await.unwrap();
-    if ending != "silence" {
-        client.shutdown().await.unwrap();
-    }
-    let mut bytes = Vec::new();
-    let reading = async {
-        zenoh.read_to_end(&mut bytes).await.unwrap();
-        drop(zenoh);
-    };
-    let serving = serve((Some(&protection), Some(&party)), &|_| false, Box::new(remote), local);
-    tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(serving, reading) }).await.unwrap();
-
-    let mut received = Vec::new();
-    for body in batches(&bytes).flat_map(|batch| batch.decode().unwrap()) {
-        let TransportBody::Frame(frame) = body else {
-            received.push("close".to_owned());
-            continue;
-        };
-        received.extend(frame.payload.into_iter().filter_map(|message| match message.body {
-            NetworkBody::Declare(Declare { body: DeclareBody::DeclareKeyExpr(key), .. }) => {
-                Some(format!("{}: {} is {}", frame.sn, key.id, key.wire_expr.suffix))
-            }
-            _ => None,
-        }));
-    }
-    received
-}
-
-#[tokio::test]
-async fn the_keys_of_a_client_get_free_ids_before_its_connection_ends_in_any_way() {
-    let keys = ["0: 65535 is fleet", "3: 1 is door", "5: 65534 is door", "5: 65533 is fleet/*"];
-    assert_eq!(received_until("close").await, [&keys[..], &["close"]].concat());
-    assert_eq!(received_until("end of the stream").await, keys);
-    assert_eq!(received_until("silence").await, keys);
 }

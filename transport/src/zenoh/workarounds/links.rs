@@ -40,8 +40,8 @@ use super::succession::{self, Succession, Tenure};
 use super::{linger, mute, newcomer, senders};
 use crate::endpoint::LOCAL_PROTOCOL;
 use crate::options::{Mode, SessionOptions};
-use crate::relay::protection::Protection;
 use crate::relay::protection::subscriptions::Unknown;
+use crate::relay::protection::{Protection, SharedKeys};
 use crate::unpoisoned::Unpoisoned;
 
 /// Time after the first link during which further links may join a transport; peers dial each other at about
@@ -315,6 +315,7 @@ impl TransportEventHandler for TransportGuard {
                 && self.leader_has(number(&peer.zid)) == Some(false),
             protection: self.protection.get().cloned(),
             unrelayed: Mutex::default(),
+            shared_keys: self.protection.get().map(|it| it.shared_keys.of(peer.zid)).unwrap_or_default(),
             leader: self.leader.clone(),
             is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
             closed: CancellationToken::new(),
@@ -350,6 +351,7 @@ struct Watched {
     protection: Option<Arc<Protection>>,
     /// Set while the transport has had a link that bypasses the relay.
     unrelayed: Mutex<Option<Unknown>>,
+    shared_keys: Arc<Mutex<SharedKeys>>,
     leader: Arc<Leader>,
     /// Whether neither end is a client; see [`succession::supervise`].
     is_supervised: bool,
@@ -421,6 +423,17 @@ impl Watched {
         tokio::spawn(async move { transport.close_link(link).await })
     }
 
+    /// Lets zenoh free the transport, which has lost its last link; see [`SharedKeys`].
+    fn assign_last_ids(&self, protection: &Protection) {
+        let Ok(Some(handler)) = self.transport.get_callback() else { return };
+        for mut message in protection.last_declarations(&self.shared_keys) {
+            // An id that arrives after the routes are removed would itself keep the transport.
+            if self.closed.is_cancelled() || handler.handle_message(message.as_mut()).is_err() {
+                return;
+            }
+        }
+    }
+
     fn close_all(&self, links: Vec<Link>) {
         let lost = "another link of its transport was lost";
         let closing = links.into_iter().map(|link| self.close(link, lost));
@@ -441,7 +454,7 @@ impl TransportPeerEventHandler for Watched {
         if let Some(protection) =
             self.protection.as_ref().filter(|_| new.dst.protocol().as_str() != LOCAL_PROTOCOL)
         {
-            *self.unrelayed.lock().unpoisoned() = Some(protection.subscriptions.unknown());
+            *self.unrelayed.lock().unpoisoned() = Some(protection.note_unrelayed_link());
         }
         let first = !self.has_begun.swap(true, Ordering::Relaxed);
         if first && self.is_supervised {
@@ -503,6 +516,7 @@ impl TransportPeerEventHandler for Watched {
         } else if self.transport.get_links().is_ok_and(|links| links.is_empty()) {
             if let Some((protection, peer)) = self.protection.as_ref().zip(self.transport.get_zid().ok()) {
                 senders::release(protection, peer, self.opened + JOIN_TIME);
+                self.assign_last_ids(protection);
             }
             if self.is_supervised {
                 linger::remove_routes_early(self.transport.clone(), self.peer.clone(), self.closed.clone());

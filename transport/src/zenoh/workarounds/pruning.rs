@@ -77,7 +77,7 @@ async fn tell(links: Arc<TransportGuard>, node: ZenohIdProto, branches: Arc<[Str
 
 /// Sends nothing: an id belongs to one connection.
 fn prune(session: &Session, branches: &[String]) {
-    for branch in branches.iter().filter(|it| !it.contains('*')).filter_map(|it| canonize(it.clone()).ok()) {
+    for branch in branches.iter().filter_map(|it| canonize(it.clone()).ok()) {
         if let Err(error) = session.declare_keyexpr(branch).wait().and_then(|it| session.undeclare(it).wait())
         {
             tracing::debug!(%error, "failed to prune a branch of the key tree");
