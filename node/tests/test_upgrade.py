@@ -209,6 +209,19 @@ def test_an_upgrade_and_its_rollback_lose_nothing(
     print(f"no lost write, stale read or missed event in these rounds: {dict(load.rounds)}")
 
 
+def test_a_new_eventual_replica_hands_over_to_a_released_one(old: Path, tmp_path: Path) -> None:
+    nodes = prepare_cluster(tmp_path, {"name": "notes", "replication": "eventual", "partitions": 3, "replicas": 1})
+    first, leaving = nodes[0], nodes[2]
+    nodes[0].program = nodes[1].program = old
+    with running(nodes):
+        for number in range(20):
+            run(PROGRAM, first, "put", f"notes/{number}", str(number))
+        run(PROGRAM, first, "node", "drain", leaving.name)
+        until(lambda: "the remaining replica runs an earlier version" in (leaving.directory / "log").read_text())
+        assert leaving.stop() == 0
+        assert [run(PROGRAM, first, "get", f"notes/{number}")["value"] for number in range(20)] == list(range(20))
+
+
 def run_commands(command_line: Path, node_program: Path, released: int, directory: Path) -> None:
     node = Node(directory)
     site = Node(directory, "site")
