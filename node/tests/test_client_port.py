@@ -145,24 +145,39 @@ def test_ended_subscriptions_leave_no_branches_in_any_key_tree(tmp_path, setup):
         until(lambda: [freed(node) for node in nodes] == [100] * 3)
 
 
-def test_closed_clients_that_shared_a_key_leave_no_memory_and_no_branch(tmp_path):
+def test_closed_clients_that_shared_a_key_leave_no_memory(tmp_path):
     node = Node(tmp_path)
-    node.environment["RUST_LOG"] = "zenoh::net::routing::dispatcher::resource=debug"
+    node.config["zenoh"]["relay_tcp"] = True
     # Only what is allocated stays resident.
     node.environment["_RJEM_MALLOC_CONF"] = "narenas:1,tcache:false,dirty_decay_ms:0"
 
-    def kibibytes_after(robots):
-        for robot in robots:
+    def subscribe(session):
+        subscribers = [session.declare_subscriber(f"fleet/*/alarm{number}") for number in range(300)]
+        assert succeeds(session, "odgm/@admin/collections", timeout=DEADLINE)
+        return subscribers
+
+    def kibibytes_after(clients):
+        for _ in range(clients):
             with connect(node.endpoint) as session:
-                _subscribers = [session.declare_subscriber(key) for key in ("fleet/*/alarm", f"robot{robot}/*/goal")]
-                assert succeeds(session, "odgm/@admin/collections", timeout=DEADLINE)
-        until(lambda: f"Unregister resource robot{robot}\n" in (node.directory / "log").read_text())
+                _until_closed = subscribe(session)
         return int(Path(f"/proc/{node.pid}/status").read_text().split("RssAnon:")[1].split()[0])
 
-    with running([node]), connect(node.endpoint) as lasting, lasting.declare_subscriber("fleet/*/alarm"):
-        before = kibibytes_after(range(100))
-        # zenoh would keep about 9 KiB of each.
-        assert kibibytes_after(range(100, 500)) - before < 400 * 4
+    with running([node]), connect(node.endpoint) as lasting:
+        _until_closed = subscribe(lasting)
+        before = kibibytes_after(10)
+        # Without the relay, zenoh keeps 7 MiB.
+        assert kibibytes_after(100) - before < 2_048
+
+
+def test_a_closed_client_leaves_no_branch_above_a_wildcard(tmp_path):
+    node = Node(tmp_path)
+    node.config["zenoh"]["relay_tcp"] = True
+    node.environment["RUST_LOG"] = "zenoh::net::routing::dispatcher::resource=debug"
+    with running([node]):
+        with connect(node.endpoint) as session:
+            _subscribers = [session.declare_subscriber(f"robot/*/{topic}") for topic in ("goal", "stop")]
+            assert succeeds(session, "odgm/@admin/collections", timeout=DEADLINE)
+        until(lambda: "Unregister resource robot\n" in (node.directory / "log").read_text())
 
 
 def test_a_client_is_never_renewed_and_sees_no_token_vanish_in_a_renewal(tmp_path):

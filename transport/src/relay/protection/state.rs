@@ -26,7 +26,7 @@ use crate::unpoisoned::Unpoisoned;
 /// The messages of gossip that may wait for the dialer.
 const GOSSIP_MESSAGES: usize = 1_024;
 /// The links that bypass the relay, after which it also carries those to other nodes. Nothing records their
-/// [shared keys](super::shared_keys), so each leaves about 12 KB when it closes.
+/// [shared keys](super::shared_keys), so each leaves several kilobytes when it closes.
 const MAX_UNRELAYED_LINKS: u64 = 256;
 
 /// The counters of a [protected](crate::relay::Gateway::protecting) session.
