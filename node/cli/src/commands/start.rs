@@ -1,5 +1,6 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+mod again;
 mod edits;
 mod hangups;
 mod stop_requests;
@@ -7,10 +8,9 @@ mod systemd;
 mod temporary;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
-use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess, Size};
+use odgm_node_daemon::config::{Configuration, HttpSection, MemoryLimit, ReloadedAccess};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
 use odgm_node_daemon::process::telemetry::Metrics;
@@ -18,6 +18,8 @@ use odgm_node_daemon::process::telemetry::Metrics;
 use futures_util::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 
+use self::again::Restart;
+pub(super) use self::again::prepare_allocator;
 use self::hangups::Hangups;
 use self::stop_requests::StopRequests;
 use self::temporary::Temporary;
@@ -29,6 +31,7 @@ use crate::output::{self, Failure, Format};
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     let mut terminate = StopRequests::new(&start)?;
     let hangups = Hangups::new(&start)?;
+    let restart = Restart::new(&start.layers);
 
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     tracing::info!("{}", configuration::source(&start.layers));
@@ -82,7 +85,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     // The task only waits for the cancellation token.
     let _ = upkeep.await;
     if needs_restart && !is_forced {
-        return Err(Failure::Refused(format!("failed to restart: {}", restart())));
+        return Err(Failure::Refused(format!("failed to restart: {}", restart.run())));
     }
     Ok(code)
 }
@@ -103,42 +106,6 @@ fn log_memory(config: &Configuration) {
         let limit =
             MemoryLimit::of_this_process().map_or_else(|| "unknown".to_owned(), |limit| limit.to_string());
         tracing::info!(limit, %write_buffer, %data_cache, %log_cache, %inflight, "memory");
-    }
-}
-
-/// Replaces this process by a new one with the same arguments. Returns only when that fails.
-fn restart() -> std::io::Error {
-    tracing::info!("restarting");
-    odgm_node_daemon::process::telemetry::flush_log();
-    execute_again(None)
-}
-
-/// Configures jemalloc, which reads its variable only when the process starts. A value chosen by the user is kept.
-///
-/// Freed pages return after a second, also in an idle node. Under load, even a second adds more than the write buffer, so
-/// a node with little memory returns them sooner. The number of arenas would otherwise follow the processors of the host.
-pub(super) fn prepare_allocator() {
-    const VARIABLE: &str = "_RJEM_MALLOC_CONF";
-    if cfg!(not(target_os = "linux")) || std::env::var_os(VARIABLE).is_some() {
-        return;
-    }
-    let is_small = MemoryLimit::of_this_process().is_some_and(|limit| limit.bytes < Size::mib(1024));
-    let sized = if is_small {
-        "narenas:2,dirty_decay_ms:10,tcache_max:4096"
-    } else {
-        "narenas:8,dirty_decay_ms:1000"
-    };
-    let options = format!("background_thread:true,max_background_threads:1,{sized}");
-    let error = execute_again(Some((VARIABLE, &options)));
-    tracing::warn!(%error, "failed to configure the allocator; using its defaults");
-}
-
-fn execute_again(variable: Option<(&str, &str)>) -> std::io::Error {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    match std::env::current_exe() {
-        Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).envs(variable).exec(),
-        Err(error) => error,
     }
 }
 
