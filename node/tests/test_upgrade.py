@@ -210,16 +210,17 @@ def test_an_upgrade_and_its_rollback_lose_nothing(
 
 
 def test_a_new_eventual_replica_hands_over_to_a_released_one(old: Path, tmp_path: Path) -> None:
-    nodes = prepare_cluster(tmp_path, {"name": "notes", "replication": "eventual", "partitions": 3, "replicas": 1})
+    nodes = prepare_cluster(tmp_path, {"name": "notes", "replication": "eventual", "partitions": 3, "replicas": 2})
     first, leaving = nodes[0], nodes[2]
     nodes[0].program = nodes[1].program = old
+    names = [f"note{number}" for number in range(20)]
     with running(nodes):
-        for number in range(20):
-            run(PROGRAM, first, "put", f"notes/{number}", str(number))
+        for name in names:
+            run(PROGRAM, first, "put", f"notes/{name}", name)
         run(PROGRAM, first, "node", "drain", leaving.name)
         until(lambda: "the remaining replica runs an earlier version" in (leaving.directory / "log").read_text())
         assert leaving.stop() == 0
-        assert [run(PROGRAM, first, "get", f"notes/{number}")["value"] for number in range(20)] == list(range(20))
+        assert [run(PROGRAM, first, "get", f"notes/{name}")["value"] for name in names] == names
 
 
 def run_commands(command_line: Path, node_program: Path, released: int, directory: Path) -> None:

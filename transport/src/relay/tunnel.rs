@@ -307,7 +307,11 @@ mod tests {
         let protection = Arc::new(Protection::new(&options, 1 << 20, true));
         let tunnels = Tunnels::new(&options, Some(protection.clone()), Box::new(|_| true)).unwrap();
         let route = Route::parse("tcp/127.0.0.1:7447").unwrap();
-        let direct = (0..1_000).take_while(|_| tunnels.locator(&route, true).unwrap().1.is_none());
-        assert_eq!(direct.map(|_| protection.note_unrelayed_link()).count(), 256);
+        let has_tunnel = || tunnels.locator(&route, true).unwrap().1.is_some();
+        for _ in 0..256 {
+            assert!(!has_tunnel());
+            drop(protection.note_unrelayed_link());
+        }
+        assert!(has_tunnel());
     }
 }
