@@ -4,12 +4,14 @@ import contextlib
 import os
 import socket
 import struct
+import subprocess
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from machines import OTHER_HOST, THIS_HOST, other_machine, unplugged
-from nodes import Node, prepare_cluster, running
+from nodes import Node, prepare_cluster, running, until
 from stock import SETUPS, await_put, configure, connect, let_first_serve
 
 pytestmark = [pytest.mark.own_network, pytest.mark.needs("root", "nsenter", "openssl")]
@@ -56,6 +58,32 @@ def test_clients_of_the_other_nodes_do_not_wait_for_its_sockets(machine, tmp_pat
             assert outage < LEASE
         with connect(nodes[0].endpoint, transport=transport) as returned:
             await_put(returned)
+
+
+def lingering_threads(node: Node) -> set[str]:
+    found = set()
+    for thread in Path(f"/proc/{node.pid}/task").iterdir():
+        with contextlib.suppress(OSError):
+            if "sk_stream_wait_close" in (thread / "stack").read_text():
+                found.add(thread.name)
+    return found
+
+
+def test_no_thread_of_the_other_nodes_waits_for_its_sockets(machine, tmp_path):
+    """Such a thread also stalls the task that it would have run next, such as the reader of a healthy connection."""
+    nodes = prepare_cluster(tmp_path, {"name": "default", "partitions": 1, "replicas": 3})
+    spread(nodes, machine)
+    configure(nodes, tmp_path, "peer", "tcp")
+    seen = set()
+
+    def have_lost_it() -> bool:
+        connections = subprocess.check_output(["ss", "-Htn", "state", "established", "dst", OTHER_HOST])
+        seen.update(*map(lingering_threads, nodes[1:]))
+        return not connections
+
+    with running(nodes), unplugged(machine):
+        until(have_lost_it)
+    assert not seen
 
 
 def test_zenoh_lingers_on_its_sockets(node):

@@ -3,8 +3,8 @@
 //!
 //! Upstream cause: zenoh-link-tcp and zenoh-link-tls set `SO_LINGER` to 10 s, so closing a socket blocks while it has
 //! unacknowledged bytes. `del_link` (zenoh-transport, unicast/universal/transport.rs) removes the routes only after that,
-//! unless its caller holds the socket too. Either way, it blocks a worker of the receiving runtime. A client's process has
-//! only two of those, so all its other sessions would stall too.
+//! unless its caller holds the socket too. Either way, it blocks a worker of the receiving runtime, and the task in the LIFO
+//! slot of that worker, which may be the one that reads from a healthy link. A client's process has only two workers.
 
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
@@ -20,7 +20,8 @@ use zenoh_transport::unicast::TransportUnicast;
 /// The time in which zenoh closes a transport whose peer still acknowledges.
 const CLOSE_TIME: Duration = Duration::from_millis(100);
 
-/// Call this when a transport has lost its last link. `closed` is cancelled when its routes have been removed.
+/// Call this when a transport has lost its last link. `closed` is cancelled when its routes have been removed. The
+/// close can be slow despite [`skip`]: it waits for a last write, and other systems than Linux have no `/proc`.
 ///
 /// Only for a [supervised](super::succession::supervise) transport, because its tasks may still add a route.
 pub(super) fn remove_routes_early(transport: TransportUnicast, peer: String, closed: CancellationToken) {

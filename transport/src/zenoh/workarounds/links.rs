@@ -500,7 +500,7 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn del_link(&self, lost: Link) {
-        if !self.is_supervised && self.transport.get_whatami().is_ok_and(|peer| peer != WhatAmI::Client) {
+        if self.transport.get_whatami().is_ok_and(|peer| peer != WhatAmI::Client) {
             linger::skip(&lost);
         }
         // The other node may be renewing the connection.
