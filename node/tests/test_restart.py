@@ -44,14 +44,19 @@ def test_a_node_restarts_after_its_program_was_replaced(node, tmp_path):
         until(lambda: has_salvaged(node))
 
 
-def test_a_node_that_has_read_a_pipe_exits_instead_of_restarting_with_the_defaults(node):
+@pytest.mark.parametrize(
+    "source",
+    ["<(cat odgm.yaml)", "/dev/stdin < <(cat odgm.yaml)", "$(mkfifo pipe; (cat odgm.yaml >pipe) >&2 & echo pipe)"],
+    ids=["substitution", "input", "named"],
+)
+def test_a_node_restarts_with_the_configuration_that_it_has_read_from_a_pipe(node, source):
     # The flags keep a node that has lost its configuration off the default ports.
-    ports = f"--set zenoh.listen={node.endpoint} --set cluster.listen={node.peer} --set http.listen={node.config['http']['listen']}"
-    node.launcher = ["bash", "-c", f'exec "$0" start {ports} --config <(cat odgm.yaml)']
+    listen = {"zenoh": node.endpoint, "cluster": node.peer, "http": node.config["http"]["listen"]}
+    ports = " ".join(f"--set {section}.listen={address}" for section, address in listen.items())
+    node.launcher = ["bash", "-c", f'exec "$0" start {ports} --config {source}']
     with running([node]):
         read_the_damage(node)
-        assert node.wait() == 1
-    assert "is a pipe, which can be read only once" in (node.directory / "log").read_text()
-    assert not (node.directory / "odgm-data").exists()
-    with running([node]):
         until(lambda: has_salvaged(node))
+        with connect(node.endpoint) as session:
+            assert succeeds(session, "odgm/things/0/299", timeout=10)
+    assert not (node.directory / "odgm-data").exists()

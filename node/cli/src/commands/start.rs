@@ -31,9 +31,8 @@ use crate::output::{self, Failure, Format};
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     let mut terminate = StopRequests::new(&start)?;
     let hangups = Hangups::new(&start)?;
-    let restart = Restart::new(&start.layers);
 
-    let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
+    let (restart, loaded) = Restart::prepare(&start.layers).map_err(Failure::Refused)?;
     tracing::info!("{}", configuration::source(&start.layers));
     let unread = if start.temporary { Vec::new() } else { configuration::unread_files(&start.layers) };
     for warning in loaded.warnings.iter().chain(&unread) {

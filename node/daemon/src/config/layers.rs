@@ -88,7 +88,28 @@ impl Configuration {
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<LoadedConfiguration, ConfigErrors> {
-        let mut layers = Merged::read(file, environment, settings)?;
+        Merged::read(file.map(read_file).transpose()?, environment, settings)
+            .and_then(|layers| Configuration::from_layers(memory, layers))
+    }
+
+    /// Like [`Configuration::load_within`], for a file whose contents were read already.
+    ///
+    /// # Errors
+    /// Fails like [`Configuration::load_within`].
+    pub fn load_contents(
+        memory: Option<&MemoryLimit>,
+        (file, contents): (&Path, &[u8]),
+        environment: impl IntoIterator<Item = (String, String)>,
+        settings: &[Setting],
+    ) -> Result<LoadedConfiguration, ConfigErrors> {
+        let file = Document::parse(Some(file.display().to_string()), contents)?;
+        Configuration::from_layers(memory, Merged::read(Some(file), environment, settings)?)
+    }
+
+    fn from_layers(
+        memory: Option<&MemoryLimit>,
+        mut layers: Merged,
+    ) -> Result<LoadedConfiguration, ConfigErrors> {
         let mut wrong = layers.check_ignored();
         let Merged { figment, file, mut warnings, expansions, .. } = layers;
         let provenance = Provenance::new(&figment, file.as_ref(), &expansions);
@@ -124,7 +145,8 @@ impl Configuration {
         match Configuration::load(file, environment.to_vec(), settings) {
             Ok(loaded) => ReloadedAccess::valid(loaded.config),
             Err(ConfigErrors(errors)) => {
-                let merged = Merged::read(file, environment.to_vec(), settings).ok();
+                let file = file.map(read_file).transpose();
+                let merged = file.and_then(|file| Merged::read(file, environment.to_vec(), settings)).ok();
                 let section = merged.and_then(|merged| merged.figment.find_value("access").ok());
                 ReloadedAccess::invalid(section, errors.iter().map(ToString::to_string).collect())
             }
@@ -146,14 +168,13 @@ struct Merged {
 
 impl Merged {
     fn read(
-        file: Option<&Path>,
+        file: Option<Document>,
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<Self, ConfigErrors> {
         let defaults = Configuration::default();
         let shape = Value::serialize(&defaults).expect("the defaults are plain values");
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
-        let file = file.map(read_file).transpose()?;
         let mut warnings = Vec::new();
         let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();

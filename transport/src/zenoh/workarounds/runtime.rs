@@ -36,22 +36,7 @@ pub fn prepare_runtime() -> io::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    #[cfg(unix)]
-    {
-        use std::os::unix::process::CommandExt;
-
-        let mut arguments = std::env::args_os();
-        let mut again = std::process::Command::new(std::env::current_exe()?);
-        if let Some(name) = arguments.next() {
-            again.arg0(name);
-        }
-        Err(again.args(arguments).envs(missing).exec())
-    }
-    #[cfg(not(unix))]
-    Err(io::Error::new(
-        io::ErrorKind::Unsupported,
-        "set ZENOH_RUNTIME and RUST_MIN_STACK before starting the program",
-    ))
+    Err(crate::platform::execute_again(std::env::current_exe(), &missing))
 }
 
 #[cfg(test)]

@@ -1,39 +1,69 @@
 //! Replaces the process by a new one with the same arguments, to configure the allocator or to restart the node.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileTypeExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use odgm_node_daemon::config::{MemoryLimit, Size};
+use odgm_node_daemon::config::{Configuration, LoadedConfiguration, MemoryLimit, Size};
+use odgm_transport::platform::{PrivateFile, execute_again};
 
 use crate::commands::arguments::Layers;
+use crate::commands::configuration;
 
-/// What a restart needs. Create it at the start: once the program's file is replaced, the kernel no longer reports its path.
+/// Names the copy of a piped configuration in a restarted process.
+const COPY_VARIABLE: &str = "_ODGM_CONFIG_COPY";
+
+/// What a restart needs.
 pub(super) struct Restart {
+    /// Taken at the start: once the program's file is replaced, the kernel no longer reports its path.
     program: io::Result<PathBuf>,
-    /// The configuration file, if a second read would find it empty, and so select the defaults.
-    pipe: Option<PathBuf>,
+    /// The contents of a configuration pipe. A second read would find it empty, and so select the defaults.
+    piped: Option<Vec<u8>>,
 }
 
 impl Restart {
-    pub(super) fn new(layers: &Layers) -> Self {
-        Restart { program: std::env::current_exe(), pipe: layers.config.clone().filter(|file| is_pipe(file)) }
+    /// Loads the configuration, and keeps what a restarted process could not find again.
+    pub(super) fn prepare(layers: &Layers) -> Result<(Self, LoadedConfiguration), String> {
+        let mut restart = Restart { program: std::env::current_exe(), piped: None };
+        let copy = std::env::var_os(COPY_VARIABLE).map(PathBuf::from);
+        let loaded = match layers.config.as_deref().filter(|file| copy.is_some() || is_pipe(file)) {
+            Some(pipe) => {
+                let contents = copy.as_deref().map_or_else(|| std::fs::read(pipe), read_from_start);
+                let contents = contents
+                    .map_err(|error| format!("failed to read file: {error} (from {})", pipe.display()))?;
+                let (memory, variables) = (MemoryLimit::of_this_process(), configuration::environment());
+                let loaded = Configuration::load_contents(
+                    memory.as_ref(),
+                    (pipe, &contents),
+                    variables,
+                    &layers.settings,
+                );
+                restart.piped = copy.is_none().then_some(contents);
+                loaded
+            }
+            None => configuration::load(layers),
+        };
+        Ok((restart, loaded.map_err(|errors| errors.to_string())?))
     }
 
     /// Returns only if it fails.
     pub(super) fn run(self) -> io::Error {
-        if let Some(pipe) = self.pipe {
-            return io::Error::other(format!(
-                "the configuration {} is a pipe, which can be read only once; start the node again",
-                pipe.display()
-            ));
-        }
+        let copy = match self.piped.map(|contents| PrivateFile::new(&contents)?.keep()).transpose() {
+            Ok(copy) => copy,
+            Err(error) => return error,
+        };
         tracing::info!("restarting");
         odgm_node_daemon::process::telemetry::flush_log();
-        execute(self.program, None)
+        execute_again(self.program, copy.as_deref().map(|copy| (COPY_VARIABLE, copy)).as_slice())
     }
+}
+
+fn read_from_start(path: &Path) -> io::Result<Vec<u8>> {
+    let (mut file, mut contents) = (File::open(path)?, Vec::new());
+    file.rewind()?;
+    file.read_to_end(&mut contents)?;
+    Ok(contents)
 }
 
 fn is_pipe(file: &Path) -> bool {
@@ -56,15 +86,6 @@ pub(in crate::commands) fn prepare_allocator() {
         "narenas:8,dirty_decay_ms:1000"
     };
     let options = format!("background_thread:true,max_background_threads:1,{sized}");
-    let error = execute(std::env::current_exe(), Some((VARIABLE, &options)));
+    let error = execute_again(std::env::current_exe(), &[(VARIABLE, &options)]);
     tracing::warn!(%error, "failed to configure the allocator; using its defaults");
-}
-
-fn execute(program: io::Result<PathBuf>, variable: Option<(&str, &str)>) -> io::Error {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    match program {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).envs(variable).exec(),
-        Err(error) => error,
-    }
 }
