@@ -29,10 +29,11 @@ use crate::output::{self, Failure, Format};
 
 /// Runs a node until it is told to stop, or fails.
 pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
+    let restart = Restart::prepare(&start.layers).map_err(Failure::Refused)?;
     let mut terminate = StopRequests::new(&start)?;
     let hangups = Hangups::new(&start)?;
 
-    let (restart, loaded) = Restart::prepare(&start.layers).map_err(Failure::Refused)?;
+    let loaded = restart.load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     tracing::info!("{}", configuration::source(&start.layers));
     let unread = if start.temporary { Vec::new() } else { configuration::unread_files(&start.layers) };
     for warning in loaded.warnings.iter().chain(&unread) {
@@ -83,7 +84,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     stop.cancel();
     // The task only waits for the cancellation token.
     let _ = upkeep.await;
-    if needs_restart && !is_forced {
+    if needs_restart && terminate.allows_restart() {
         return Err(Failure::Refused(format!("failed to restart: {}", restart.run())));
     }
     Ok(code)

@@ -5,8 +5,9 @@ use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use odgm_node_daemon::config::{Configuration, LoadedConfiguration, MemoryLimit, Size};
-use odgm_transport::platform::{PrivateFile, execute_again};
+use odgm_node_daemon::config::{ConfigErrors, Configuration, LoadedConfiguration, MemoryLimit, Size};
+use odgm_node_daemon::process::telemetry::flush_log;
+use odgm_transport::platform::{PrivateFile, execute_again, own_program};
 
 use crate::commands::arguments::Layers;
 use crate::commands::configuration;
@@ -20,42 +21,52 @@ pub(super) struct Restart {
     program: io::Result<PathBuf>,
     /// The contents of a configuration pipe. A second read would find it empty, and so select the defaults.
     piped: Option<Vec<u8>>,
+    /// Whether this process has inherited a copy of them, which the next one inherits too.
+    has_copy: bool,
 }
 
 impl Restart {
-    /// Loads the configuration, and keeps what a restarted process could not find again.
-    pub(super) fn prepare(layers: &Layers) -> Result<(Self, LoadedConfiguration), String> {
-        let mut restart = Restart { program: std::env::current_exe(), piped: None };
+    /// Waits for the writer of a configuration pipe, so call it before signals are handled or standard input is read.
+    pub(super) fn prepare(layers: &Layers) -> Result<Self, String> {
         let copy = std::env::var_os(COPY_VARIABLE).map(PathBuf::from);
-        let loaded = match layers.config.as_deref().filter(|file| copy.is_some() || is_pipe(file)) {
-            Some(pipe) => {
-                let contents = copy.as_deref().map_or_else(|| std::fs::read(pipe), read_from_start);
-                let contents = contents
-                    .map_err(|error| format!("failed to read file: {error} (from {})", pipe.display()))?;
-                let (memory, variables) = (MemoryLimit::of_this_process(), configuration::environment());
-                let loaded = Configuration::load_contents(
-                    memory.as_ref(),
-                    (pipe, &contents),
-                    variables,
-                    &layers.settings,
-                );
-                restart.piped = copy.is_none().then_some(contents);
-                loaded
-            }
-            None => configuration::load(layers),
+        let read = |pipe: &Path| {
+            let contents = copy.as_deref().map_or_else(|| std::fs::read(pipe), read_from_start);
+            contents.map_err(|error| format!("failed to read file: {error} (from {})", pipe.display()))
         };
-        Ok((restart, loaded.map_err(|errors| errors.to_string())?))
+        let pipe = layers.config.as_deref().filter(|file| copy.is_some() || is_pipe(file));
+        let piped = pipe.map(read).transpose()?;
+        Ok(Restart { program: std::env::current_exe(), piped, has_copy: copy.is_some() })
+    }
+
+    /// Loads the configuration, which a restarted process will find again.
+    pub(super) fn load(&self, layers: &Layers) -> Result<LoadedConfiguration, ConfigErrors> {
+        let Some((pipe, contents)) = layers.config.as_deref().zip(self.piped.as_deref()) else {
+            return configuration::load(layers);
+        };
+        if contents.is_empty() {
+            tracing::warn!(
+                "the configuration pipe {} is empty; check the program that writes it",
+                pipe.display()
+            );
+        }
+        let (memory, variables) = (MemoryLimit::of_this_process(), configuration::environment());
+        Configuration::load_contents(memory.as_ref(), (pipe, contents), variables, &layers.settings)
     }
 
     /// Returns only if it fails.
     pub(super) fn run(self) -> io::Error {
-        let copy = match self.piped.map(|contents| PrivateFile::new(&contents)?.keep()).transpose() {
+        let piped = self.piped.filter(|_| !self.has_copy);
+        let copy = match piped.map(|contents| PrivateFile::new(&contents)?.keep()).transpose() {
             Ok(copy) => copy,
             Err(error) => return error,
         };
+        let variable = copy.as_deref().map(|copy| (COPY_VARIABLE, copy));
         tracing::info!("restarting");
-        odgm_node_daemon::process::telemetry::flush_log();
-        execute_again(self.program, copy.as_deref().map(|copy| (COPY_VARIABLE, copy)).as_slice())
+        flush_log();
+        let error = execute_again(self.program, variable.as_slice());
+        tracing::warn!(%error, "failed to execute the program's file; restarting with the running program");
+        flush_log();
+        execute_again(own_program(), variable.as_slice())
     }
 }
 

@@ -1,8 +1,12 @@
 //! What tells a node to stop: SIGINT, SIGTERM and, on request, the end of standard input.
 
 use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +24,9 @@ pub(super) struct StopRequests {
     /// The other signals that would end the process. A temporary node deletes its data first.
     others: Option<Signals>,
     input_ended: CancellationToken,
+    /// Set in the handler itself, whereas tokio reports a signal a little later.
+    was_signaled: Arc<AtomicBool>,
+    is_restarting: Arc<AtomicBool>,
 }
 
 impl StopRequests {
@@ -35,12 +42,19 @@ impl StopRequests {
                     drop(ended);
                 })?;
             }
-            Ok(StopRequests {
+            let requests = StopRequests {
                 terminate: signal(SignalKind::terminate())?,
                 interrupt: signal(SignalKind::interrupt())?,
                 others: start.temporary.then(Signals::new).transpose()?,
                 input_ended,
-            })
+                was_signaled: Arc::default(),
+                is_restarting: Arc::default(),
+            };
+            for number in [SIGTERM, SIGINT] {
+                flag::register(number, requests.was_signaled.clone())?;
+                flag::register_conditional_default(number, requests.is_restarting.clone())?;
+            }
+            Ok(requests)
         };
         listen().map_err(|error: std::io::Error| Failure::Refused(format!("signals: {error}")))
     }
@@ -49,6 +63,12 @@ impl StopRequests {
     pub(super) async fn next(&mut self) {
         let input_ended = self.input_ended.clone();
         input_ended.run_until_cancelled(self.signal()).await;
+    }
+
+    /// Returns whether no signal has come. Later ones end the process at once, because a restart would forget them.
+    pub(super) fn allows_restart(self) -> bool {
+        self.is_restarting.store(true, Ordering::SeqCst);
+        !self.was_signaled.load(Ordering::SeqCst)
     }
 
     /// Waits for a second signal. An immediate one is ignored, because a process may receive the same signal
