@@ -1,15 +1,25 @@
-"""A node that restarts itself to salvage a damaged table, and the configuration pipes that it must keep for that."""
+"""A node that restarts itself to salvage a damaged table, and a configuration that comes from a pipe."""
 
+import contextlib
+import json
 import os
 import random
 import shutil
 import signal
 import subprocess
+import time
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+import odgm
 import pytest
 from nodes import PROGRAM, Node, running, until
-from stock import connect, succeeds
+from stock import PASSWORD, connect, succeeds
+
+# As in a container: the first process ignores each signal for which it has no handler.
+AS_FIRST_PROCESS = ["unshare", "--pid", "--kill-child"]
+LAUNCHERS = pytest.mark.parametrize("launcher", [[], pytest.param(AS_FIRST_PROCESS, marks=pytest.mark.needs("root"))])
 
 
 @pytest.fixture
@@ -25,18 +35,23 @@ def node(tmp_path):
         node.run("shard", "snapshot", "things/0")
         assert node.stop() == 0
     tables = [file for file in (node.directory / "data").rglob("*") if file.is_file() and "tables" in file.parts]
-    for table in (file for file in tables if values[150][:100] in file.read_bytes()):
-        table.write_bytes(table.read_bytes().replace(values[150][:100], bytes(100)))
+    for table in (file for file in tables if values[10][:100] in file.read_bytes()):
+        table.write_bytes(table.read_bytes().replace(values[10][:100], bytes(100)))
     return node
 
 
 def read_the_damage(node):
+    assert "degraded" not in log(node)
     with connect(node.endpoint) as session:
-        assert not succeeds(session, "odgm/things/0/150", timeout=3)
+        assert not succeeds(session, "odgm/things/0/10", timeout=3)
+
+
+def log(node):
+    return (node.directory / "log").read_text()
 
 
 def has_salvaged(node):
-    return node.is_ready() and "salvaged things/0" in (node.directory / "log").read_text()
+    return node.is_ready() and "salvaged things/0" in log(node)
 
 
 def own_ports(node):
@@ -45,13 +60,15 @@ def own_ports(node):
     return [f"--set={section}.listen={address}" for section, address in listen.items()]
 
 
-@pytest.mark.parametrize("is_replaced", [True, False])
-def test_a_node_restarts_after_its_program_was_removed(node, tmp_path, is_replaced):
+@pytest.mark.parametrize("replacement", [None, "program", "empty file"])
+def test_a_node_restarts_after_its_program_was_removed(node, tmp_path, replacement):
     node.program = shutil.copy(PROGRAM, tmp_path / "odgm")
     with running([node]):
         node.program.unlink()
-        if is_replaced:
+        if replacement == "program":
             node.program.symlink_to(PROGRAM)
+        elif replacement:
+            node.program.touch(0o755)
         read_the_damage(node)
         until(lambda: has_salvaged(node))
 
@@ -72,28 +89,113 @@ def test_a_node_restarts_with_the_configuration_that_it_has_read_from_a_pipe(nod
     assert not (node.directory / "odgm-data").exists()
 
 
-def test_a_node_that_is_told_to_stop_does_not_restart(node):
+@pytest.mark.parametrize("text", ["", "nonsense: [", None], ids=["empty", "invalid", "removed"])
+def test_a_node_restarts_with_the_settings_in_effect_and_not_with_a_rejected_file(node, text):
+    def log_in(user):
+        return odgm.connect(node.endpoint, user=user, password=PASSWORD, timeout=30)
+
+    def has_last_limit():
+        return grid.admin("collections/things", "status")["limits"].get("objects") == 4321
+
+    def has(collection):
+        return f'"{collection}"' in json.dumps(grid.admin("collections"))
+
+    file, admin = node.directory / "odgm.yaml", {"password": PASSWORD, "roles": ["admin"]}
+    node.config |= {"access": {"users": {"former": admin, "admin": admin}}}
+    node.config["collections"][0]["limits"] = {"objects": 1234}
+    node.launcher = ["bash", "-c", f'exec "$0" "$@" {" ".join(own_ports(node))}']
+    with running([node]), log_in("admin") as grid:
+        del node.config["access"]["users"]["former"]
+        node.config["collections"][0]["limits"] = {"objects": 4321}
+        file.write_text(json.dumps(node.config))
+        until(lambda: "clients must reconnect" in log(node) and has_last_limit())
+        file.unlink() if text is None else file.write_text(text)
+        # A retry may come after the salvage.
+        with contextlib.suppress(odgm.Error):
+            grid.collection("things").get("10")
+        until(lambda: has_salvaged(node))
+        for user in ("former", None):
+            with pytest.raises(odgm.Error):
+                odgm.connect(node.endpoint, user=user, password=user and PASSWORD, timeout=2)
+        assert grid.collection("things").get("299") and has_last_limit()
+
+        # Edits still apply, and the rejected file never did.
+        node.config["collections"].append({"name": "later", "partitions": 1})
+        if text == "":
+            until(lambda: "seems truncated" in log(node).partition("restarting")[2])
+        file.write_text(json.dumps(node.config))
+        until(lambda: has("later"))
+        assert not has("default") and has_last_limit()
+    assert not (node.directory / "odgm-data").exists()
+
+
+def test_a_restart_ends_open_requests_and_counts_from_zero(node):
+    def connections():
+        lines = node.http("/metrics").splitlines()
+        return sum(int(it.split()[-1]) for it in lines if it.startswith("odgm_http_connections_total"))
+
+    node.config["http"]["data"] = True
+    with running([node]), odgm.connect(node.endpoint) as grid, grid.collection("things").watch():
+        for _ in range(1000):
+            node.http("/livez")
+        assert connections() > 1000
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        request = urllib.request.Request(f"{node.url}/odgm/@ev/things/**", headers={"Accept": "text/event-stream"})
+        with opener.open(request):
+            read_the_damage(node)
+            until(lambda: "salvaged things/0" in log(node))
+        until(node.is_ready)
+        assert connections() < 1000 and "# HELP odgm_http_connections_total" in node.http("/metrics")
+
+
+def send(pid, launcher, number):
+    """Signals the node, which is the child of the launcher if there is one."""
+    os.kill(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()) if launcher else pid, number)
+
+
+@LAUNCHERS
+@pytest.mark.parametrize("line", ["odgm: the node must restart", "restarting"])
+def test_a_node_that_is_told_to_stop_does_not_restart(node, launcher, line):
+    node.launcher = launcher
     with running([node]), ThreadPoolExecutor() as pool:
         pool.submit(read_the_damage, node)
-        until(lambda: "odgm: the node must restart" in (node.directory / "log").read_text())
-        # A signal that comes too late for this process ends the next one.
-        assert node.stop() in (1, 0, -signal.SIGTERM)
+        until(lambda: line in log(node))
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            send(node.pid, launcher, number)
+        assert node.wait() == 0
 
 
-def start(node, *arguments, **streams):
+@contextlib.contextmanager
+def start(node, *arguments, launcher=(), **streams):
     node.directory.mkdir(exist_ok=True)
-    command = [PROGRAM, "start", *own_ports(node), *arguments]
-    return subprocess.Popen(command, cwd=node.directory, stderr=subprocess.PIPE, text=True, **streams)
+    command = [*launcher, PROGRAM, "start", *own_ports(node), *arguments]
+    with subprocess.Popen(command, cwd=node.directory, stderr=subprocess.PIPE, text=True, **streams) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
-def test_a_signal_ends_the_wait_for_the_writer_of_a_pipe(tmp_path):
+@LAUNCHERS
+def test_a_signal_ends_the_wait_for_the_writer_of_a_pipe(tmp_path, launcher):
     os.mkfifo(pipe := tmp_path / "pipe")
-    with start(Node(tmp_path), f"--config={pipe}") as process, open(pipe, "w"):
-        process.terminate()
-        assert process.wait(20) == -signal.SIGTERM
+    with start(Node(tmp_path), f"--config={pipe}", launcher=launcher) as process, open(pipe, "w"):
+        send(process.pid, launcher, signal.SIGTERM)
+        assert process.wait(20) == 0
 
 
-@pytest.mark.parametrize(("text", "message"), [("nonsense: 1", "nonsense"), ("", "pipe /dev/stdin is empty")])
+def test_the_end_of_the_input_ends_the_wait_for_the_writer_of_a_pipe(tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with start(Node(tmp_path), f"--config={pipe}", "--until-eof", stdin=subprocess.PIPE) as process, open(pipe, "w"):
+        process.stdin.close()
+        assert process.wait(20) == 0
+
+
+@pytest.mark.parametrize(("text", "message"), [("nonsense: 1", "nonsense = 1"), ("", "pipe /dev/stdin is empty")])
 def test_the_configuration_gets_all_of_the_standard_input(tmp_path, text, message):
     with start(Node(tmp_path), "--config=/dev/stdin", "--until-eof", stdin=subprocess.PIPE) as process:
-        assert message in process.communicate(text, timeout=60)[1]
+        # A second reader would take some characters of a slow writer.
+        for character in text:
+            time.sleep(0.1)
+            print(character, end="", file=process.stdin, flush=True)
+        assert message in process.communicate(timeout=60)[1]

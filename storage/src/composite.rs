@@ -108,6 +108,11 @@ impl fmt::Debug for CompositeStorage {
 }
 
 impl CompositeStorage {
+    /// Returns whether an open storage holds the directory, in this process or another. Blocks on disk I/O.
+    pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> bool {
+        matches!(disk.lock(&dir.join(LOCK)), Err(Error::Locked { .. }))
+    }
+
     /// Opens the data directory of a node, creating it if absent. Blocks on disk I/O. The data backend
     /// `fjall` always keeps its files on the real file system, regardless of `disk`.
     ///

@@ -11,7 +11,6 @@ mod portable;
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 #[cfg(target_os = "linux")]
@@ -19,11 +18,11 @@ pub use self::linux::*;
 #[cfg(not(target_os = "linux"))]
 pub use self::portable::*;
 
-/// Replaces this process by `program`, with the same arguments and additional variables. Returns only if that fails.
-pub fn execute_again(program: io::Result<PathBuf>, variables: &[(&str, &str)]) -> io::Error {
+/// Starts this program again in this process, with the same arguments and additional variables. Returns only if that fails.
+pub fn execute_again(variables: &[(&str, &str)]) -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    match program {
+    match std::env::current_exe() {
         Ok(program) => {
             Command::new(program).arg0(name).args(arguments).envs(variables.iter().copied()).exec()
         }
@@ -65,14 +64,6 @@ mod tests {
         assert_eq!(std::fs::metadata(&paths[1]).unwrap().permissions().mode() & 0o777, 0o600);
         drop(on_disk);
         assert!(std::fs::metadata(&paths[1]).is_err());
-    }
-
-    #[test]
-    fn another_program_reads_a_kept_file() {
-        let (in_memory, on_disk) = (linux::PrivateFile::new(b"a:b"), portable::PrivateFile::new(b"a:b"));
-        for path in [in_memory.unwrap().keep(), on_disk.unwrap().keep()] {
-            assert_eq!(Command::new("cat").arg(path.unwrap()).output().unwrap().stdout, b"a:b");
-        }
     }
 
     #[test]

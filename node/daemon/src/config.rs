@@ -169,6 +169,14 @@ impl Configuration {
         self.collections.iter().map(|spec| self.description(spec)).collect()
     }
 
+    /// Takes everything that the section `collections` of another configuration says.
+    pub(crate) fn adopt_collections(&mut self, other: &Configuration) {
+        self.collections.clone_from(&other.collections);
+        self.captures.clone_from(&other.captures);
+        self.collection_storage.clone_from(&other.collection_storage);
+        self.partition_by.clone_from(&other.partition_by);
+    }
+
     /// Returns the invalid keys of the syncs and the mirrors, with their problems.
     pub(crate) fn problems_of_copies(&self) -> Vec<(String, String)> {
         let syncs = self

@@ -8,11 +8,12 @@
 
 mod handler;
 mod probe;
+mod restart;
 mod synced;
 mod syncs;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,6 +21,7 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime as _};
 use odgm_storage::composite::is_damage;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
@@ -30,6 +32,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub use self::probe::Probe;
+pub use self::restart::Restart;
 use self::syncs::Syncs;
 use crate::admin::{self, auto_join, configured_collections, meta};
 use crate::clients::access::Access;
@@ -73,6 +76,8 @@ pub struct Node {
     port: Arc<ClientPort>,
     tasks: Tasks,
     syncs: Option<Syncs>,
+    /// The configuration of the start, with the collections that were last accepted.
+    accepted: Mutex<Configuration>,
 }
 
 impl Node {
@@ -182,7 +187,8 @@ impl Node {
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));
-        let mut node = Node { context, cluster, port, tasks, syncs: None };
+        let accepted = Mutex::new(context.member.config.clone());
+        let mut node = Node { context, cluster, port, tasks, syncs: None, accepted };
         let activity = node.context.activity.clone();
         match Syncs::start(&node.context.member.config, node.probe(), node.local_session(), activity) {
             Ok(syncs) => node.syncs = syncs,
@@ -248,6 +254,9 @@ impl Node {
 
     /// Applies what has changed in the `collections` of a configuration. Errors become a problem in the status.
     pub fn apply_collections(&self, config: Result<&Configuration, &crate::config::ConfigErrors>) {
+        if let Ok(config) = config {
+            self.accepted.lock().unpoisoned().adopt_collections(config);
+        }
         let described = config.map(|config| config.descriptions().into());
         let _ = self
             .context
@@ -284,7 +293,7 @@ impl Node {
     }
 
     /// Whether the node failed only because it must rebuild its copy of the cluster records, or salvage a replica.
-    /// If so, stop it and start it again.
+    /// If so, call [`Node::prepare_restart`], stop it and start it again.
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
         let is_forked = self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP);
@@ -358,7 +367,7 @@ impl Node {
                 close(cluster);
             });
             if tokio::time::timeout(closing, sessions).await.is_err() {
-                tracing::info!("timed out closing the sessions; they will close when the process exits");
+                tracing::info!("timed out closing the sessions; not waiting for them");
             }
             let _ = tokio::task::spawn_blocking(telemetry::flush_log).await;
         })

@@ -85,7 +85,7 @@ pub mod node {
     pub use odgm_node_daemon::config::{
         Configuration, MirrorOptions, NodeConfig, Storage, SyncDirection, SyncOptions, SyncSide, Upgrade,
     };
-    pub use odgm_node_daemon::node::Node;
+    pub use odgm_node_daemon::node::{Node, Restart};
     pub use odgm_node_daemon::process::crash::end_on_panic;
     pub use odgm_shard_server::cluster::{CollectionSpec, Replication};
     pub use odgm_transport::cores::Cores;

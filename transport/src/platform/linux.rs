@@ -2,12 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::fs::{Advice, MemfdFlags, Mode, OFlags};
-use rustix::io::FdFlags;
 use rustix::process::{self, Pid, Signal};
 use rustix::time::ClockId;
 use socket2::SockRef;
@@ -48,16 +47,6 @@ impl PrivateFile {
     /// Returns the path at which this process can read the file from its start.
     pub fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
-    }
-
-    /// Keeps the file until the process exits, also across [`execute_again`](super::execute_again), and returns its path.
-    /// On other systems, a reader must rewind it.
-    ///
-    /// # Errors
-    /// Fails if the flags of the descriptor cannot be changed.
-    pub fn keep(self) -> io::Result<String> {
-        rustix::io::fcntl_setfd(&self.0, FdFlags::empty())?;
-        Ok(format!("/proc/self/fd/{}", self.0.into_raw_fd()))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{BorrowedFd, IntoRawFd, RawFd};
+use std::os::fd::{BorrowedFd, RawFd};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -41,12 +41,6 @@ impl PrivateFile {
 
     pub fn path(&self) -> String {
         self.0.path().to_string_lossy().into_owned()
-    }
-
-    pub fn keep(self) -> io::Result<String> {
-        let file = self.0.into_file();
-        rustix::io::fcntl_setfd(&file, FdFlags::empty())?;
-        Ok(format!("/dev/fd/{}", file.into_raw_fd()))
     }
 }
 

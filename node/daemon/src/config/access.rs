@@ -93,6 +93,11 @@ pub(super) fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option
 }
 
 impl Configuration {
+    pub(crate) fn set_access_section(&mut self, section: AccessSection) {
+        let (access, fixed_roles) = section.into_parts();
+        (self.access, self.fixed_roles) = (Some(access), fixed_roles);
+    }
+
     pub(crate) fn access_section(&self) -> Option<AccessSection> {
         let AccessOptions { users, certificates, roles } = self.access.clone()?;
         let FixedRoles { listeners, routers } = self.fixed_roles.clone();

@@ -1,5 +1,6 @@
 //! The layers of a configuration: defaults, YAML file, environment, `--set`. A later layer overrides the earlier ones.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use figment::Figment;
@@ -88,28 +89,7 @@ impl Configuration {
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<LoadedConfiguration, ConfigErrors> {
-        Merged::read(file.map(read_file).transpose()?, environment, settings)
-            .and_then(|layers| Configuration::from_layers(memory, layers))
-    }
-
-    /// Like [`Configuration::load_within`], for a file whose contents were read already.
-    ///
-    /// # Errors
-    /// Fails like [`Configuration::load_within`].
-    pub fn load_contents(
-        memory: Option<&MemoryLimit>,
-        (file, contents): (&Path, &[u8]),
-        environment: impl IntoIterator<Item = (String, String)>,
-        settings: &[Setting],
-    ) -> Result<LoadedConfiguration, ConfigErrors> {
-        let file = Document::parse(Some(file.display().to_string()), contents)?;
-        Configuration::from_layers(memory, Merged::read(Some(file), environment, settings)?)
-    }
-
-    fn from_layers(
-        memory: Option<&MemoryLimit>,
-        mut layers: Merged,
-    ) -> Result<LoadedConfiguration, ConfigErrors> {
+        let mut layers = Merged::read(file, environment, settings)?;
         let mut wrong = layers.check_ignored();
         let Merged { figment, file, mut warnings, expansions, .. } = layers;
         let provenance = Provenance::new(&figment, file.as_ref(), &expansions);
@@ -145,8 +125,7 @@ impl Configuration {
         match Configuration::load(file, environment.to_vec(), settings) {
             Ok(loaded) => ReloadedAccess::valid(loaded.config),
             Err(ConfigErrors(errors)) => {
-                let file = file.map(read_file).transpose();
-                let merged = file.and_then(|file| Merged::read(file, environment.to_vec(), settings)).ok();
+                let merged = Merged::read(file, environment.to_vec(), settings).ok();
                 let section = merged.and_then(|merged| merged.figment.find_value("access").ok());
                 ReloadedAccess::invalid(section, errors.iter().map(ToString::to_string).collect())
             }
@@ -168,7 +147,7 @@ struct Merged {
 
 impl Merged {
     fn read(
-        file: Option<Document>,
+        file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<Self, ConfigErrors> {
@@ -176,6 +155,7 @@ impl Merged {
         let shape = Value::serialize(&defaults).expect("the defaults are plain values");
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
         let mut warnings = Vec::new();
+        let file = file.map(|file| read_file(file, &mut warnings)).transpose()?;
         let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();
         let mut placeholders = Placeholders::new(&variables);
@@ -267,9 +247,12 @@ const CLIENTS: [&str; 8] = [
     "ODGM_KEY",
 ];
 
-fn read_file(path: &Path) -> Result<Document, ConfigErrors> {
+fn read_file(path: &Path, warnings: &mut Vec<String>) -> Result<Document, ConfigErrors> {
     let source = path.display().to_string();
     let bytes = std::fs::read(path)
         .map_err(|error| unreadable(source.clone(), format!("failed to read file: {error}")))?;
+    if bytes.is_empty() && path.metadata().is_ok_and(|it| it.file_type().is_fifo()) {
+        warnings.push(format!("the configuration pipe {source} is empty; check the program that writes it"));
+    }
     Ok(Document::parse(Some(source), &bytes)?)
 }

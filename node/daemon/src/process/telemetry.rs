@@ -97,13 +97,20 @@ impl Metrics {
     pub fn install() -> Self {
         let registries = Arc::new(Registries::new());
         let registries = metrics::set_global_recorder(registries.clone()).is_ok().then_some(registries);
-        if registries.is_some() {
+        let metrics = Metrics { registries };
+        metrics.reset();
+        metrics
+    }
+
+    /// Forgets all values. Call it between two nodes, because each counts from zero and a counter never decreases.
+    pub fn reset(&self) {
+        if let Some(registries) = &self.registries {
+            registries.clear();
             describe();
         }
         // Alerts on the increase of a counter need its initial value.
         metrics::counter!(odgm_shard_server::containment::PANICS).increment(0);
         metrics::counter!(odgm_shard_server::shard::metrics::SLOW_REQUESTS).increment(0);
-        Metrics { registries }
     }
 
     /// Renders the metrics in the Prometheus text format.

@@ -36,7 +36,7 @@ pub fn prepare_runtime() -> io::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    Err(crate::platform::execute_again(std::env::current_exe(), &missing))
+    Err(crate::platform::execute_again(&missing))
 }
 
 #[cfg(test)]

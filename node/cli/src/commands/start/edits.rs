@@ -1,5 +1,6 @@
 //! Passes the collections of an edited configuration file on to the node.
 
+use std::path::Path;
 use std::time::Duration;
 
 use odgm_node_daemon::config::{ConfigError, Configuration};
@@ -12,12 +13,18 @@ use crate::commands::configuration;
 /// A file counts once it is unchanged for this long, because an editor may have written only a part.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns at once unless the configuration is a regular file.
-pub(super) async fn follow(node: &Node, layers: Layers, first: Configuration) {
-    let Some(file) = layers.config.clone().filter(|file| file.is_file()) else { return };
-    let read = async || tokio::fs::read(&file).await.ok();
-    let (mut applied, mut last): (Option<Vec<u8>>, _) = (None, None);
-    let mut is_held = false;
+/// `applied` holds the contents that the node has last seen. Never completes.
+pub(super) async fn follow(
+    node: &Node,
+    file: &Path,
+    layers: &Layers,
+    first: &Configuration,
+    applied: &mut Option<Vec<u8>>,
+) {
+    let read = async || tokio::fs::read(file).await.ok();
+    let mut last = None;
+    // The file may have changed since the node read it.
+    let mut is_held = true;
     loop {
         let now = read().await;
         if now.as_ref().zip(applied.as_ref()).is_some_and(|(now, applied)| is_truncated(now, applied)) {
@@ -35,13 +42,13 @@ pub(super) async fn follow(node: &Node, layers: Layers, first: Configuration) {
                 .into()));
                 is_held = true;
             }
-        } else if now.is_some() && now == last && (now != applied || is_held) {
+        } else if now.is_some() && now == last && (now != *applied || is_held) {
             let layers = layers.clone();
             if let Ok(loaded) = tokio::task::spawn_blocking(move || configuration::load(&layers)).await
                 && read().await == now
             {
                 node.apply_collections(loaded.as_ref().map(|loaded| &loaded.config));
-                loaded.iter().for_each(|loaded| warn_about_other_edits(&first, &loaded.config));
+                loaded.iter().for_each(|loaded| warn_about_other_edits(first, &loaded.config));
                 applied.clone_from(&now);
                 is_held = false;
             }

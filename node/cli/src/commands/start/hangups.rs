@@ -22,7 +22,7 @@ impl Hangups {
     }
 
     /// Reloads on each signal, and completes when the terminal has closed.
-    pub(super) async fn follow(mut self, node: &Node) {
+    pub(super) async fn follow(&mut self, node: &Node) {
         while let Some(signal) = &mut self.signal
             && signal.recv().await.is_some()
         {

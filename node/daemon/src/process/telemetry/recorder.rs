@@ -34,13 +34,20 @@ pub(crate) fn keep_series(has_collection: Arc<HasCollection>) -> impl Future<Out
 }
 
 pub(super) struct Registries {
-    process: PrometheusRecorder,
+    process: RwLock<PrometheusRecorder>,
     collections: RwLock<BTreeMap<String, PrometheusRecorder>>,
 }
 
 impl Registries {
     pub(super) fn new() -> Self {
-        Registries { process: registry(), collections: RwLock::default() }
+        Registries { process: RwLock::new(registry()), collections: RwLock::default() }
+    }
+
+    /// Drops all series and their help texts.
+    pub(super) fn clear(&self) {
+        self.run_upkeep();
+        *self.process.write().unpoisoned() = registry();
+        self.collections.write().unpoisoned().clear();
     }
 
     /// Renders all series. The text format requires those of one metric to stand together.
@@ -53,14 +60,16 @@ impl Registries {
                 text.extend([series, "\n"]);
             }
         }
-        metrics.into_values().fold(self.process.handle().render(), |all, metric| all + &metric + "\n")
+        metrics
+            .into_values()
+            .fold(self.process.read().unpoisoned().handle().render(), |all, metric| all + &metric + "\n")
     }
 
     /// Drops the series of deleted collections, and moves the samples of histograms to their buckets.
     pub(super) fn run_upkeep(&self) {
         // This comes first, because the library never frees the samples that a dropped histogram still holds.
         self.collection_handles().iter().for_each(PrometheusHandle::run_upkeep);
-        self.process.handle().run_upkeep();
+        self.process.read().unpoisoned().handle().run_upkeep();
         // While this is locked, no shard of a new collection can register in a registry that is being dropped.
         let mut collections = self.collections.write().unpoisoned();
         let nodes: Vec<_> = NODES.lock().unpoisoned().iter().filter_map(Weak::upgrade).collect();
@@ -80,7 +89,7 @@ impl Registries {
     ) -> T {
         let label = key.labels().find(|label| label.key() == "collection");
         let Some(collection) = label.filter(|_| metadata.target().starts_with(SHARD_CRATE)) else {
-            return register(&self.process, key, metadata);
+            return register(&self.process.read().unpoisoned(), key, metadata);
         };
         if let Some(registry) = self.collections.read().unpoisoned().get(collection.value()) {
             return register(registry, key, metadata);
@@ -92,15 +101,15 @@ impl Registries {
 
 impl Recorder for Registries {
     fn describe_counter(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.process.describe_counter(name, unit, description);
+        self.process.read().unpoisoned().describe_counter(name, unit, description);
     }
 
     fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.process.describe_gauge(name, unit, description);
+        self.process.read().unpoisoned().describe_gauge(name, unit, description);
     }
 
     fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.process.describe_histogram(name, unit, description);
+        self.process.read().unpoisoned().describe_histogram(name, unit, description);
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
