@@ -108,9 +108,15 @@ impl fmt::Debug for CompositeStorage {
 }
 
 impl CompositeStorage {
-    /// Returns whether an open storage holds the directory, in this process or another. Blocks on disk I/O.
+    /// Returns whether the directory or the data of one of its replicas is open, in this process or another. A replica can
+    /// outlive its storage. Blocks on disk I/O.
     pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> bool {
-        matches!(disk.lock(&dir.join(LOCK)), Err(Error::Locked { .. }))
+        let children =
+            |dir: PathBuf| Vec::from_iter(disk.list(&dir).into_iter().flatten().map(|name| dir.join(name)));
+        let databases =
+            children(dir.join(SHARDS)).into_iter().flat_map(|replica| children(replica.join("data")));
+        let mut locks = databases.chain([dir.to_owned()]).map(|dir| dir.join(LOCK));
+        locks.any(|lock| lock.exists() && matches!(disk.lock(&lock), Err(Error::Locked { .. })))
     }
 
     /// Opens the data directory of a node, creating it if absent. Blocks on disk I/O. The data backend

@@ -332,6 +332,8 @@ impl Node {
             self.context.member.stop.cancel();
             self.context.member.shards.close().await;
             self.tasks.wait().await;
+            // These replicas were still starting.
+            self.context.member.shards.close().await;
             if let Some(system) = self.context.member.system() {
                 system.raft.close().await;
             }

@@ -212,6 +212,11 @@ async fn start_missing(host: &Arc<ShardHost>, wanted: BTreeMap<GroupId, WantedRe
     let mut complete = true;
     let (mut starting, mut claims) = (JoinSet::new(), Vec::new());
     for (group, wanting) in wanted {
+        // A node that stops has emptied its table.
+        if host.member.stop.is_cancelled() {
+            complete = false;
+            break;
+        }
         if host.member.shards.get(group).is_some() {
             continue;
         }

@@ -63,7 +63,9 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
         config = tokio::select! {
             biased;
             () = process.requests.next() => return Ok(output::DONE),
-            config = restart.configuration() => config,
+            config = restart.configuration() => {
+                config.map_err(|error| Failure::Refused(format!("failed to restart: {error}")))?
+            }
         };
         process.metrics.reset();
     }

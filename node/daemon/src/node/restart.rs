@@ -5,7 +5,7 @@ use std::time::Duration;
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::unpoisoned::Unpoisoned;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::Node;
 use crate::config::Configuration;
@@ -32,22 +32,27 @@ impl Node {
 
 impl Restart {
     /// Returns the settings for [`Node::start_with`], once the stopped node has released its directory and its ports.
-    /// It waits for at most a minute; the start then reports what is still in use.
-    pub async fn configuration(self) -> Configuration {
-        let released = async {
-            loop {
-                let config = self.0.clone();
-                let is_held = move || {
-                    CompositeStorage::is_in_use(&RealDisk, &config.node.data_dir)
-                        || !config.unusable_ports().is_empty()
-                };
-                if !tokio::task::spawn_blocking(is_held).await.unwrap_or(false) {
-                    return;
-                }
-                sleep(CHECK_INTERVAL).await;
+    ///
+    /// # Errors
+    /// Fails if the directory is still in use after a minute. The process must then exit.
+    pub async fn configuration(self) -> anyhow::Result<Configuration> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let config = self.0.clone();
+            let examine = move || {
+                (CompositeStorage::is_in_use(&RealDisk, &config.node.data_dir), config.unusable_ports())
+            };
+            let (is_open, ports) = tokio::task::spawn_blocking(examine).await?;
+            // zenoh may be configured to wait for a port. Otherwise, the start reports it.
+            if (!is_open && ports.is_empty()) || Instant::now() >= deadline {
+                anyhow::ensure!(
+                    !is_open,
+                    "the stopped node has not closed {}",
+                    self.0.node.data_dir.display()
+                );
+                return Ok(self.0);
             }
-        };
-        let _ = timeout(RELEASE_TIMEOUT, released).await;
-        self.0
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 }

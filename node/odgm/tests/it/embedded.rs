@@ -34,3 +34,22 @@ async fn an_embedded_node_syncs_in_both_directions_also_after_a_restart() {
         node.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stops_while_its_replicas_start_closes_all_of_them() {
+    let data = tempfile::tempdir().unwrap();
+    let mut config = Configuration::default();
+    config.node.data_dir = data.path().to_owned();
+    config.zenoh.listen = vec!["tcp/127.0.0.1:0".to_owned()];
+    config.cluster.listen = config.zenoh.listen.clone();
+    config.http.listen = "127.0.0.1:0".to_owned();
+    config.collections[0].partitions = 32;
+    let node = Node::start_with(config).await.unwrap();
+    let replicas = || std::fs::read_dir(data.path().join("shards")).unwrap().count();
+    eventually("a partition starts", async || replicas() > 1).await;
+    let restart = node.prepare_restart();
+    node.stop().await;
+    let node = Node::start_with(restart.configuration().await.unwrap()).await.unwrap();
+    node.ready().await.unwrap();
+    node.stop().await;
+}
