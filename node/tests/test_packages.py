@@ -97,6 +97,8 @@ def system(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[System]:
         mount(root, "-t", "overlay", "-o", f"lowerdir={base},upperdir={changes}/upper,workdir={changes}/work", "overlay")
         mount(root / "proc", "-t", "proc", "proc")
         mount(root / "dev", "--bind", "/dev")
+        # Otherwise each call of dpkg indexes all manual pages of the machine.
+        (root / "var/lib/man-db/auto-update").unlink(missing_ok=True)
         yield System(root, request.param)
 
 

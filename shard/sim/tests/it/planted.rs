@@ -68,14 +68,14 @@ fn an_ignored_fsync_failure_is_detected() {
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds_among(Replication::Raft, Bug::ReuseReplicaId, 23, "leader completeness", |plan| {
+    finds_among(Replication::Raft, Bug::ReuseReplicaId, 44, "leader completeness", |plan| {
         plan.faults.contains(&Kind::Rebuild)
     });
 }
 
 #[test]
 fn a_forgotten_tombstone_is_detected() {
-    finds_in(Replication::Mst, Bug::ForgetTombstone, 42, "convergence");
+    finds_in(Replication::Mst, Bug::ForgetTombstone, 1, "convergence");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds_among(Replication::Raft, Bug::StandingLogTime, 5, "time to live", |plan| {
+    finds_among(Replication::Raft, Bug::StandingLogTime, 21, "time to live", |plan| {
         plan.faults.contains(&Kind::ClockSet)
     });
 }
@@ -118,7 +118,7 @@ fn a_lease_based_on_the_leaders_own_setting_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 20);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 212);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_lease_on_a_clock_that_stops_is_detected() {
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 7, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 5, "one holder");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn an_item_that_is_claimed_twice_at_once_is_detected() {
 
 #[test]
 fn an_item_that_is_finished_twice_is_detected() {
-    finds_in_coordination(Bug::FinishAbsentItem, 1, "finished once");
+    finds_in_coordination(Bug::FinishAbsentItem, 17, "finished once");
 }
 
 #[test]
@@ -168,12 +168,12 @@ fn a_merge_that_loses_a_field_is_detected() {
 
 #[test]
 fn a_second_valid_claim_is_detected() {
-    finds_in_coordination(Bug::AcceptOldToken, 1, "claims");
+    finds_in_coordination(Bug::AcceptOldToken, 34, "claims");
 }
 
 #[test]
 fn a_job_that_keeps_its_place_is_detected() {
-    finds_in_coordination(Bug::UncountedDeliveries, 1, "claims");
+    finds_in_coordination(Bug::UncountedDeliveries, 7, "claims");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_retry_without_a_delay_is_detected() {
 
 #[test]
 fn a_claim_that_its_retry_does_not_find_is_detected() {
-    finds_in_coordination(Bug::ForgetLostClaim, 17, "attempts");
+    finds_in_coordination(Bug::ForgetLostClaim, 36, "attempts");
 }
 
 /// Searches with locks and queues, under these faults at random times.
@@ -201,12 +201,12 @@ fn finds_by_clocks(faults: &[Kind], bug: Bug, seed: u64, invariant: &str) {
 
 #[test]
 fn a_follower_that_stays_ahead_of_a_restarted_leader_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 74, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::FollowerKeepsItsTime, 7, "leases");
 }
 
 #[test]
 fn a_clock_step_that_a_restart_forgets_is_detected() {
-    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 117, "leases");
+    finds_by_clocks(&[Kind::ClockSet, Kind::Kill, Kind::Transfer], Bug::UnrecordedSteps, 58, "leases");
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
 
 #[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
-    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 10, "lossless transfer");
+    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 5, "lossless transfer");
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn a_rolling_restart_of_divergent_replicas_loses_no_put() {
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 41, "a majority serves");
-    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 1, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 22, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 2, "a majority serves");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
         Plan { pace: Duration::from_millis(80), ..plan }
     });
     let invariants = ["no failure without a fault", "convergence"];
-    search(Bug::AppendAcrossPurge, plans, 2, None, &invariants);
+    search(Bug::AppendAcrossPurge, plans, 6, None, &invariants);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_rebuilt_replica_asks_again_for_its_promise() {
         shards: 1,
         ..Plan::of_kind(Mst, seed)
     });
-    search(Bug::RecallOnce, plans, 11, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
+    search(Bug::RecallOnce, plans, 2, Some(Scenario::LossyRebuildWithAnEarlyClock), &["convergence"]);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_divergent_replica_reports_a_late_stamp_although_messages_are_lost() {
 
 #[test]
 fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
-    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 3, "the newest write wins");
+    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 19, "the newest write wins");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn a_sample_undoes_no_command_although_a_clock_is_ahead() {
     for (bug, scenario, hint) in [
         (Bug::SamplesByWallClock, Scenario::LateSampleWithAFastClock, 1),
         (Bug::SamplesByWallClock, Scenario::SnapshotWithAFastClock, 1),
-        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 5),
+        (Bug::FollowByStatus, Scenario::RestartWithAFastClock, 3),
     ] {
         let plans = (1..).map(|seed| Plan {
             faults: vec![Kind::SlowTransfer],
