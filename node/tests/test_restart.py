@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import signal
+import socket
 import subprocess
 import time
 import urllib.request
@@ -15,7 +16,7 @@ from pathlib import Path
 import odgm
 import pytest
 from nodes import PROGRAM, Node, running, until
-from stock import PASSWORD, connect, succeeds
+from stock import PASSWORD, configure, connect, succeeds
 
 # As in a container: the first process ignores each signal for which it has no handler.
 AS_FIRST_PROCESS = ["unshare", "--pid", "--kill-child"]
@@ -146,6 +147,35 @@ def test_a_restart_ends_open_requests_and_counts_from_zero(node):
             until(lambda: "salvaged things/0" in log(node))
         until(node.is_ready)
         assert connections() < 1000 and "# HELP odgm_http_connections_total" in node.http("/metrics")
+
+
+def test_a_restart_needs_no_file_or_port_that_the_running_node_does_without(node, tmp_path):
+    transport = configure([node], tmp_path, "peer", "tls")
+    (token := tmp_path / "token").write_text("a token of sixteen bytes")
+    node.config["http"]["token_file"] = str(token)
+    with running([node]), socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        node.config["access"]["listeners"] = {f"tcp/127.0.0.1:{port}": ["reader"]}
+        (node.directory / "odgm.yaml").write_text(json.dumps(node.config))
+        for name in ("token", "secret", "node.key"):
+            (tmp_path / name).write_text("")
+        until(lambda: "access.listeners: " in log(node))
+        with connect(node.endpoint, transport=transport) as session:
+            succeeds(session, "odgm/things/0/10", timeout=3)
+            until(lambda: has_salvaged(node))
+            until(lambda: succeeds(session, "odgm/things/0/299"))
+        until(lambda: "access.listeners: " in log(node).partition("restarting")[2])
+
+
+def test_a_restart_leaves_no_file_of_the_stopped_node_open(node):
+    def generation_files():
+        listing = subprocess.run(["ls", "-l", f"/proc/{node.pid}/fd"], capture_output=True, text=True, check=False)
+        return listing.stdout.count("/generation.")
+
+    with running([node]):
+        before = generation_files()
+        read_the_damage(node)
+        until(lambda: has_salvaged(node) and generation_files() == before > 0)
 
 
 def send(pid, launcher, number):

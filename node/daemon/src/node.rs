@@ -25,6 +25,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
+use odgm_transport::secrets::Secrets;
 use odgm_transport::timer::BoxFuture;
 use odgm_transport::zenoh::ZenohSession;
 use tokio::sync::watch;
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub use self::probe::Probe;
+use self::restart::Inherited;
 pub use self::restart::Restart;
 use self::syncs::Syncs;
 use crate::admin::{self, auto_join, configured_collections, meta};
@@ -78,6 +80,7 @@ pub struct Node {
     syncs: Option<Syncs>,
     /// The configuration of the start, with the collections that were last accepted.
     accepted: Mutex<Configuration>,
+    secrets: Secrets,
 }
 
 impl Node {
@@ -95,20 +98,30 @@ impl Node {
     /// # Errors
     /// Fails like [`Node::start`], or if a sync is invalid.
     pub async fn start_with(config: Configuration) -> anyhow::Result<Node> {
-        Node::start_boxed(config).await
+        Node::start_boxed(config, None).await
     }
 
     /// A future is compiled in each crate that awaits it. The box keeps the tasks of the node in this crate.
     #[inline(never)]
-    fn start_boxed(config: Configuration) -> BoxFuture<'static, anyhow::Result<Node>> {
-        Box::pin(Node::open(config))
+    fn start_boxed(
+        config: Configuration,
+        inherited: Option<Inherited>,
+    ) -> BoxFuture<'static, anyhow::Result<Node>> {
+        Box::pin(Node::open(config, inherited))
     }
 
-    async fn open(config: Configuration) -> anyhow::Result<Node> {
+    async fn open(config: Configuration, inherited: Option<Inherited>) -> anyhow::Result<Node> {
         syncs::validate(&config)?;
         let cores = Cores::start().context("failed to start the core threads")?;
         config.zenoh_ports().iter().for_each(|port| port.log());
-        let secrets = config.read_secrets()?;
+        let (secrets, access, tls) = match inherited {
+            Some(Inherited { secrets, access, tls }) => (secrets, access, Some(tls)),
+            None => {
+                let secrets = config.read_secrets()?;
+                let access = Access::read(&config, &secrets)?;
+                (secrets, access, None)
+            }
+        };
         let count = secrets.all().count();
         if count > 1 {
             tracing::info!(
@@ -116,7 +129,6 @@ impl Node {
                 "multiple cluster secrets configured: signing with the first, accepting all"
             );
         }
-        let access = Access::read(&config, &secrets)?;
 
         tracing::info!(dir = %config.node.data_dir.display(), "opening the storage");
         let opening = config.clone();
@@ -156,13 +168,13 @@ impl Node {
 
         tracing::debug!("opening the client session");
         let opening = Instant::now();
-        let port = Arc::new(ClientPort::open(&config, access, nodes.clone()).await?);
+        let port = Arc::new(ClientPort::open(&config, access, tls, nodes.clone()).await?);
         // Opening waits for slow links, behind which an existing directory may have its original.
         let opened = if is_new { opening } else { Instant::now() };
 
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
-        options.secrets = secrets;
+        options.secrets = secrets.clone();
         let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
         let member = Arc::new(Member::new(config, links, nodes.id()));
         let context =
@@ -188,7 +200,7 @@ impl Node {
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));
         let accepted = Mutex::new(context.member.config.clone());
-        let mut node = Node { context, cluster, port, tasks, syncs: None, accepted };
+        let mut node = Node { context, cluster, port, tasks, syncs: None, accepted, secrets };
         let activity = node.context.activity.clone();
         match Syncs::start(&node.context.member.config, node.probe(), node.local_session(), activity) {
             Ok(syncs) => node.syncs = syncs,
@@ -293,7 +305,7 @@ impl Node {
     }
 
     /// Whether the node failed only because it must rebuild its copy of the cluster records, or salvage a replica.
-    /// If so, call [`Node::prepare_restart`], stop it and start it again.
+    /// If so, call [`Node::prepare_restart`], stop it, and call [`Restart::start`].
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
         let is_forked = self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP);

@@ -33,6 +33,7 @@ struct Process {
     requests: StopRequests,
     hangups: Hangups,
     source: Source,
+    http: Settings,
     watchdog: Watchdog,
     metrics: Metrics,
 }
@@ -52,30 +53,36 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
     tokio::spawn(metrics.clone().upkeep(stop.clone()));
     let _upkeep = stop.drop_guard();
     let _temporary = start.temporary.then(|| Temporary::apply(&mut config, &start.layers)).transpose()?;
-    let source = Source::new(&start, config.clone());
-    let mut process = Process { start, format, requests, hangups, source, watchdog, metrics };
+    let (source, http) = (Source::new(&start, config.clone()), http_settings(&config, &start.layers)?);
+    let mut process = Process { start, format, requests, hangups, source, http, watchdog, metrics };
+    let mut ending = process.run_node(config.clone(), Node::start_with(config)).await?;
     loop {
-        let restart = match process.run_node(config).await? {
+        let restart = match ending {
             Ending::Exit(code) => return Ok(code),
             Ending::Restart(restart) => restart,
         };
         tracing::info!("restarting");
-        config = tokio::select! {
+        tokio::select! {
             biased;
             () = process.requests.next() => return Ok(output::DONE),
-            config = restart.configuration() => {
-                config.map_err(|error| Failure::Refused(format!("failed to restart: {error}")))?
+            released = restart.released() => {
+                released.map_err(|error| Failure::Refused(format!("failed to restart: {error}")))?;
             }
-        };
+        }
         process.metrics.reset();
+        ending = process.run_node(restart.configuration().clone(), restart.start()).await?;
     }
 }
 
 impl Process {
     /// Starts a node, and stops it after a request or a failure.
-    async fn run_node(&mut self, config: Configuration) -> Result<Ending, Failure> {
+    async fn run_node(
+        &mut self,
+        config: Configuration,
+        starting: impl Future<Output = anyhow::Result<Node>>,
+    ) -> Result<Ending, Failure> {
         let (name, http) = (config.node.name.clone(), config.http.listen.clone());
-        let settings = http_settings(&config, &self.start.layers)?;
+        let settings = self.http.clone();
         let scheme = if settings.tls.is_some() { "https" } else { "http" };
         tracing::info!(node = name, version = env!("CARGO_PKG_VERSION"), "starting");
         log_memory(&config);
@@ -84,7 +91,7 @@ impl Process {
         let remedies = config.unusable_ports();
         let failed = |error: String| Failure::Refused([&[error], &remedies[..]].concat().join("\n"));
         let node = tokio::select! {
-            started = Node::start_with(config.clone()) => started.map_err(|error| failed(format!("{error:#}")))?,
+            started = starting => started.map_err(|error| failed(format!("{error:#}")))?,
             () = self.requests.next() => return Ok(Ending::Exit(output::DONE)),
         };
         self.watchdog.watch(Some(&node));

@@ -50,6 +50,8 @@ pub(crate) struct ClientPort {
     installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
     /// The users and roles in effect.
     access: watch::Sender<Option<Access>>,
+    /// A copy from `installed`, which stays locked while a session fails to open.
+    tls: Mutex<ServerTls>,
 }
 
 /// State shared by all sessions of the port.
@@ -87,13 +89,19 @@ fn lacks_files_for_relay(config: &Configuration) -> bool {
 }
 
 impl ClientPort {
-    /// Opens the port; `nodes` is the session between the nodes.
+    /// Opens the port; `nodes` is the session between the nodes. `inherited` is the certificate of the node that this one
+    /// replaces. A listener that fails is then tried again later, as after a reload.
     pub(crate) async fn open(
         config: &Configuration,
         access: Option<Access>,
+        inherited: Option<ServerTls>,
         nodes: Arc<ZenohSession>,
     ) -> anyhow::Result<Self> {
-        let tls = ServerTls::read(&config.client_session_with(config.fixed_roles.listeners.keys()))?;
+        let is_restart = inherited.is_some();
+        let tls = match inherited {
+            Some(tls) => tls,
+            None => ServerTls::read(&config.client_session_with(config.fixed_roles.listeners.keys()))?,
+        };
         let credentials = Credentials { access, tls };
         let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
         let lacks_files = lacks_files_for_relay(config);
@@ -136,7 +144,7 @@ impl ClientPort {
         }
         let mut endpoints = Endpoints::default();
         let problems = opener.apply(&mut endpoints, &credentials).await;
-        anyhow::ensure!(problems.is_empty(), problems.join("; "));
+        anyhow::ensure!(is_restart || problems.is_empty(), problems.join("; "));
         let opened = opener
             .open(options, &credentials, None)
             .await
@@ -147,11 +155,20 @@ impl ClientPort {
         endpoint.set_gateway(opener.gateway.as_ref());
         endpoint.set_locators(opener.attach(&opened));
         opened.session.await_peers().await;
-        let access = watch::Sender::new(credentials.access.clone());
+        let (access, tls) =
+            (watch::Sender::new(credentials.access.clone()), Mutex::new(credentials.tls.clone()));
         let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
         let endpoints = tokio::sync::Mutex::new(endpoints);
-        let port =
-            ClientPort { opener, endpoint, dialer, dialed: Default::default(), endpoints, installed, access };
+        let port = ClientPort {
+            opener,
+            endpoint,
+            dialer,
+            dialed: Default::default(),
+            endpoints,
+            installed,
+            access,
+            tls,
+        };
         port.set_dialed(BTreeSet::new()).await;
         Ok(port)
     }
@@ -159,6 +176,11 @@ impl ClientPort {
     /// Returns the users and roles, which are `None` without access control.
     pub(crate) fn access(&self) -> watch::Receiver<Option<Access>> {
         self.access.subscribe()
+    }
+
+    /// Returns the certificates in effect.
+    pub(crate) fn tls(&self) -> ServerTls {
+        self.tls.lock().unpoisoned().clone()
     }
 
     /// Returns the number of file descriptors that are left for the HTTP port.
@@ -296,6 +318,7 @@ impl ClientPort {
         if let Some(gateway) = &self.opener.gateway {
             gateway.configure(&options)?;
         }
+        self.tls.lock().unpoisoned().clone_from(&next.tls);
         if next.access != installed.access {
             self.access.send_replace(next.access.clone());
             let ports =

@@ -29,7 +29,7 @@ const SWEEPS: usize = 4;
 const EVENT_BUFFER_BYTES: usize = 64 << 10;
 
 /// The settings of the HTTP port that depend on files or on how the node was started.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Settings {
     /// Who may read and write objects.
     pub data: DataAccess,

@@ -31,29 +31,33 @@ const QUEUE: usize = 1024;
 /// Forwards shard messages to their routers, and enqueues node requests.
 pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
-    let (raft, mst) = (context.host.factory.raft_router.clone(), context.host.factory.mst_router.clone());
-    let (volume, supervisor) = (context.host.volume.clone(), Arc::downgrade(&context.host.supervisor));
-    let liveness = context.member.liveness.clone();
-    let deliver = move |incoming: Incoming| match incoming.payload.first() {
-        Some(&RAFT_MESSAGE) => raft.receive(incoming),
-        Some(&MST_MESSAGE) => mst.receive(incoming),
+    // The links keep the handler, and the node keeps the links.
+    let node = Arc::downgrade(context);
+    context.member.links.serve(Arc::new(move |incoming| {
+        if let Some(context) = node.upgrade()
+            && let Some(incoming) = context.host.volume.admit(incoming)
+        {
+            deliver(&context, &sender, incoming);
+        }
+    }));
+    receiver
+}
+
+fn deliver(context: &NodeContext, requests: &mpsc::Sender<Incoming>, incoming: Incoming) {
+    let NodeContext { member, host, .. } = context;
+    match incoming.payload.first() {
+        Some(&RAFT_MESSAGE) => host.factory.raft_router.receive(incoming),
+        Some(&MST_MESSAGE) => host.factory.mst_router.receive(incoming),
         Some(&(NODE_MESSAGE | repartition::messages::FAMILY)) => {
-            let Some(incoming) = liveness.receive(incoming) else { return };
-            if let Some((request, supervisor)) =
-                supervision::Request::decode(&incoming.payload).zip(supervisor.upgrade())
-            {
-                return odgm_shard_server::start::answer(supervisor, request, incoming);
+            let Some(incoming) = member.liveness.receive(incoming) else { return };
+            if let Some(request) = supervision::Request::decode(&incoming.payload) {
+                return odgm_shard_server::start::answer(host.supervisor.clone(), request, incoming);
             }
             // If the queue is full, the message is dropped and its sender retries.
-            let _ = sender.try_send(incoming);
+            let _ = requests.try_send(incoming);
         }
         _ => tracing::debug!(from = %incoming.from, "dropping a message of an unknown family"),
-    };
-    context
-        .member
-        .links
-        .serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
-    receiver
+    }
 }
 
 /// Handles the requests in the queue until the node stops.

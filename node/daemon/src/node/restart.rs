@@ -5,9 +5,12 @@ use std::time::Duration;
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::relay::ServerTls;
+use odgm_transport::secrets::Secrets;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
+use crate::clients::access::Access;
 use crate::config::Configuration;
 
 /// How long the last requests and connections of a stopped node may hold its directory and its ports.
@@ -16,29 +19,51 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The settings with which a node has run.
 #[derive(Debug)]
-pub struct Restart(Configuration);
+pub struct Restart {
+    config: Configuration,
+    inherited: Inherited,
+}
+
+/// What a first start reads from the files that the configuration names.
+#[derive(Debug)]
+pub(super) struct Inherited {
+    pub(super) secrets: Secrets,
+    pub(super) access: Option<Access>,
+    pub(super) tls: ServerTls,
+}
 
 impl Node {
-    /// Keeps the settings in effect, including reloaded users, roles and collections. The configuration file is no
-    /// substitute: it may be half written, or hold an edit that the node has rejected.
+    /// Keeps the settings in effect, including reloaded users, certificates and collections. Their files are no
+    /// substitute: one may be half written, or hold an edit that the node has rejected.
     pub fn prepare_restart(&self) -> Restart {
-        let mut config = self.accepted.lock().unpoisoned().clone();
-        if let Some(access) = &*self.port.access().borrow() {
+        let (mut config, access) =
+            (self.accepted.lock().unpoisoned().clone(), self.port.access().borrow().clone());
+        if let Some(access) = &access {
             config.set_access_section(access.options().clone());
         }
-        Restart(config)
+        Restart {
+            config,
+            inherited: Inherited { secrets: self.secrets.clone(), access, tls: self.port.tls() },
+        }
     }
 }
 
 impl Restart {
-    /// Returns the settings for [`Node::start_with`], once the stopped node has released its directory and its ports.
+    /// Returns the configuration of the next node.
+    pub fn configuration(&self) -> &Configuration {
+        &self.config
+    }
+
+    /// Waits until the stopped node has released its directory and its ports.
     ///
     /// # Errors
     /// Fails if the directory is still in use after a minute. The process must then exit.
-    pub async fn configuration(self) -> anyhow::Result<Configuration> {
+    pub async fn released(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            let config = self.0.clone();
+            let mut config = self.config.clone();
+            // The next node keeps trying these, and the stopped one may not have opened them either.
+            config.fixed_roles.listeners.clear();
             let examine = move || {
                 (CompositeStorage::is_in_use(&RealDisk, &config.node.data_dir), config.unusable_ports())
             };
@@ -48,11 +73,19 @@ impl Restart {
                 anyhow::ensure!(
                     !is_open,
                     "the stopped node has not closed {}",
-                    self.0.node.data_dir.display()
+                    self.config.node.data_dir.display()
                 );
-                return Ok(self.0);
+                return Ok(());
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Starts the next node. Wait for [`Restart::released`] first.
+    ///
+    /// # Errors
+    /// Fails like [`Node::start_with`].
+    pub async fn start(self) -> anyhow::Result<Node> {
+        Node::start_boxed(self.config, Some(self.inherited)).await
     }
 }

@@ -49,7 +49,8 @@ async fn a_node_that_stops_while_its_replicas_start_closes_all_of_them() {
     eventually("a partition starts", async || replicas() > 1).await;
     let restart = node.prepare_restart();
     node.stop().await;
-    let node = Node::start_with(restart.configuration().await.unwrap()).await.unwrap();
+    restart.released().await.unwrap();
+    let node = restart.start().await.unwrap();
     node.ready().await.unwrap();
     node.stop().await;
 }
