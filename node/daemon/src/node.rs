@@ -101,6 +101,14 @@ impl Node {
         Node::start_boxed(config, None).await
     }
 
+    /// Starts the node that replaces a stopped one. Wait for [`Restart::released`] first.
+    ///
+    /// # Errors
+    /// Fails like [`Node::start_with`].
+    pub async fn start_again(restart: Restart) -> anyhow::Result<Node> {
+        Node::start_boxed(restart.config, Some(restart.inherited)).await
+    }
+
     /// A future is compiled in each crate that awaits it. The box keeps the tasks of the node in this crate.
     #[inline(never)]
     fn start_boxed(
@@ -305,11 +313,25 @@ impl Node {
     }
 
     /// Whether the node failed only because it must rebuild its copy of the cluster records, or salvage a replica.
-    /// If so, call [`Node::prepare_restart`], stop it, and call [`Restart::start`].
+    /// If so, call [`Node::prepare_restart`], stop it, and call [`Node::start_again`].
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
         let is_forked = self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP);
         has_failed && (is_forked || self.context.member.needs_restart.load(Ordering::Relaxed))
+    }
+
+    /// Keeps the settings in effect, including reloaded users, certificates and collections. Their files are no
+    /// substitute: one may be half written, or hold an edit that the node has rejected.
+    pub fn prepare_restart(&self) -> Restart {
+        let (mut config, access) =
+            (self.accepted.lock().unpoisoned().clone(), self.port.access().borrow().clone());
+        if let Some(access) = &access {
+            config.set_access_section(access.options().clone());
+        }
+        Restart {
+            config,
+            inherited: Inherited { secrets: self.secrets.clone(), access, tls: self.port.tls() },
+        }
     }
 
     /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.

@@ -70,7 +70,7 @@ pub(super) async fn run(start: Start, format: Format) -> Result<u8, Failure> {
             }
         }
         process.metrics.reset();
-        ending = process.run_node(restart.configuration().clone(), restart.start()).await?;
+        ending = process.run_node(restart.configuration().clone(), Node::start_again(*restart)).await?;
     }
 }
 

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::disk::RealDisk;
-use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::relay::ServerTls;
 use odgm_transport::secrets::Secrets;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
 use crate::clients::access::Access;
 use crate::config::Configuration;
 
@@ -20,8 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The settings with which a node has run.
 #[derive(Debug)]
 pub struct Restart {
-    config: Configuration,
-    inherited: Inherited,
+    pub(super) config: Configuration,
+    pub(super) inherited: Inherited,
 }
 
 /// What a first start reads from the files that the configuration names.
@@ -30,22 +28,6 @@ pub(super) struct Inherited {
     pub(super) secrets: Secrets,
     pub(super) access: Option<Access>,
     pub(super) tls: ServerTls,
-}
-
-impl Node {
-    /// Keeps the settings in effect, including reloaded users, certificates and collections. Their files are no
-    /// substitute: one may be half written, or hold an edit that the node has rejected.
-    pub fn prepare_restart(&self) -> Restart {
-        let (mut config, access) =
-            (self.accepted.lock().unpoisoned().clone(), self.port.access().borrow().clone());
-        if let Some(access) = &access {
-            config.set_access_section(access.options().clone());
-        }
-        Restart {
-            config,
-            inherited: Inherited { secrets: self.secrets.clone(), access, tls: self.port.tls() },
-        }
-    }
 }
 
 impl Restart {
@@ -79,13 +61,5 @@ impl Restart {
             }
             sleep(CHECK_INTERVAL).await;
         }
-    }
-
-    /// Starts the next node. Wait for [`Restart::released`] first.
-    ///
-    /// # Errors
-    /// Fails like [`Node::start_with`].
-    pub async fn start(self) -> anyhow::Result<Node> {
-        Node::start_boxed(self.config, Some(self.inherited)).await
     }
 }

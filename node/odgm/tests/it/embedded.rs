@@ -50,7 +50,7 @@ async fn a_node_that_stops_while_its_replicas_start_closes_all_of_them() {
     let restart = node.prepare_restart();
     node.stop().await;
     restart.released().await.unwrap();
-    let node = restart.start().await.unwrap();
+    let node = Node::start_again(restart).await.unwrap();
     node.ready().await.unwrap();
     node.stop().await;
 }
