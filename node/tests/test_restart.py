@@ -27,7 +27,9 @@ LAUNCHERS = pytest.mark.parametrize("launcher", [[], pytest.param(AS_FIRST_PROCE
 def node(tmp_path):
     """A stopped node with one damaged value."""
     node, chance = Node(tmp_path), random.Random(1)
-    node.config |= {"storage": {"salvage": "auto"}, "collections": [{"name": "things", "partitions": 1}]}
+    # A node that starts may publish its history again, and must not meet the damage there.
+    things = {"name": "things", "partitions": 1, "events": {"retain": {"count": 10}}}
+    node.config |= {"storage": {"salvage": "auto"}, "collections": [things]}
     values = [chance.randbytes(2_000) for _ in range(300)]
     with running([node]):
         with connect(node.endpoint) as session:
