@@ -216,11 +216,12 @@ def test_a_signal_ends_the_wait_for_the_writer_of_a_pipe(tmp_path, launcher):
         assert process.wait(20) == 0
 
 
-def test_the_end_of_the_input_ends_the_wait_for_the_writer_of_a_pipe(tmp_path):
+def test_the_end_of_the_input_hides_no_error_in_a_piped_configuration(tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
-    with start(Node(tmp_path), f"--config={pipe}", "--until-eof", stdin=subprocess.PIPE) as process, open(pipe, "w"):
-        process.stdin.close()
-        assert process.wait(20) == 0
+    with start(Node(tmp_path), f"--config={pipe}", "--until-eof", stdin=subprocess.DEVNULL) as process:
+        with subprocess.Popen(["timeout", "20", "sh", "-c", 'sleep 0.5; echo "nonsense: 1" >"$0"', pipe]):
+            errors = process.communicate(timeout=60)[1]
+        assert process.returncode == 1 and "nonsense = 1" in errors
 
 
 @pytest.mark.parametrize(("text", "message"), [("nonsense: 1", "nonsense = 1"), ("", "pipe /dev/stdin is empty")])

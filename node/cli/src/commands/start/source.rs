@@ -1,7 +1,5 @@
 //! The configuration of a node: the first read, and the edits that apply while it runs.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use odgm_node_daemon::config::{Configuration, ReloadedAccess};
@@ -13,16 +11,11 @@ use crate::commands::arguments::{Layers, Start};
 use crate::commands::configuration;
 use crate::output::Failure;
 
-/// Reads the configuration and logs its warnings. Returns `None` if a request to stop comes first.
+/// Reads the configuration and logs its warnings. Returns `None` if a signal comes first.
 pub(super) async fn read(
     start: &Start,
     requests: &mut StopRequests,
 ) -> Result<Option<Configuration>, Failure> {
-    let may_wait = start.layers.config.as_deref().is_some_and(|file| file.exists() && !file.is_file());
-    let is_input = start.layers.config.as_deref().is_some_and(is_standard_input);
-    if start.until_eof && !is_input {
-        requests.watch_input()?;
-    }
     // The writer of a pipe may never come, and the runtime would wait for a thread of its own.
     let (layers, (sender, loading)) = (start.layers.clone(), tokio::sync::oneshot::channel());
     let failed = |error: &dyn std::error::Error| {
@@ -32,7 +25,7 @@ pub(super) async fn read(
     reader.spawn(move || drop(sender.send(configuration::load(&layers)))).map_err(|error| failed(&error))?;
     let loaded = tokio::select! {
         loaded = loading => loaded.map_err(|error| failed(&error))?,
-        () = requests.next(), if may_wait => return Ok(None),
+        () = requests.next() => return Ok(None),
     };
     let loaded = loaded.map_err(|errors| Failure::Refused(errors.to_string()))?;
     tracing::info!("{}", configuration::source(&start.layers));
@@ -40,15 +33,11 @@ pub(super) async fn read(
     for warning in loaded.warnings.iter().chain(&unread) {
         tracing::warn!("{warning}");
     }
-    if start.until_eof && is_input {
+    // The input may hold the configuration, and its end must not hide an error in that.
+    if start.until_eof {
         requests.watch_input()?;
     }
     Ok(Some(loaded.config))
-}
-
-fn is_standard_input(file: &Path) -> bool {
-    let identity = |file: &Path| file.metadata().ok().map(|it| (it.dev(), it.ino()));
-    identity(file).is_some_and(|it| Some(it) == identity(Path::new("/dev/stdin")))
 }
 
 /// Where later settings come from. It outlives the restarts of the node.
