@@ -15,7 +15,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import PROGRAM, Node, running, until
+from nodes import PROGRAM, Node, free_port, running, until
 from stock import PASSWORD, configure, connect, succeeds
 
 # As in a container: the first process ignores each signal for which it has no handler.
@@ -167,6 +167,18 @@ def test_a_restart_needs_no_file_or_port_that_the_running_node_does_without(node
             until(lambda: has_salvaged(node))
             until(lambda: succeeds(session, "odgm/things/0/299"))
         until(lambda: "access.listeners: " in log(node).partition("restarting")[2])
+
+
+def test_a_restart_keeps_a_sync_that_the_edited_file_no_longer_has(node):
+    node.config["collections"].append({"name": "poses", "partitions": 1})
+    node.config["sync"] = [{"collection": "poses", "objects": "r7:", "connect": [f"tcp/127.0.0.1:{free_port()}"]}]
+    with running([node]):
+        del node.config["sync"]
+        node.config["collections"][1]["replication"] = "mst"
+        (node.directory / "odgm.yaml").write_text(json.dumps(node.config))
+        until(lambda: "restart the node to apply this section" in log(node))
+        read_the_damage(node)
+        until(lambda: has_salvaged(node))
 
 
 def test_a_restart_leaves_no_file_of_the_stopped_node_open(node):

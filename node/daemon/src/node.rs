@@ -119,7 +119,10 @@ impl Node {
     }
 
     async fn open(config: Configuration, inherited: Option<Inherited>) -> anyhow::Result<Node> {
-        syncs::validate(&config)?;
+        // The syncs of a restart have passed this, with the collections of the first start.
+        if inherited.is_none() {
+            syncs::validate(&config)?;
+        }
         let cores = Cores::start().context("failed to start the core threads")?;
         config.zenoh_ports().iter().for_each(|port| port.log());
         let (secrets, access, tls) = match inherited {

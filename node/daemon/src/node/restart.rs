@@ -41,7 +41,7 @@ impl Restart {
     /// # Errors
     /// Fails if the directory is still in use after a minute. The process must then exit.
     pub async fn released(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        let (deadline, mut is_logged) = (Instant::now() + RELEASE_TIMEOUT, false);
         loop {
             let mut config = self.config.clone();
             // The next node keeps trying these, and the stopped one may not have opened them either.
@@ -58,6 +58,9 @@ impl Restart {
                     self.config.node.data_dir.display()
                 );
                 return Ok(());
+            }
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::info!(is_open, ?ports, "waiting for the stopped node to close its files and ports");
             }
             sleep(CHECK_INTERVAL).await;
         }
